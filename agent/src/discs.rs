@@ -35,12 +35,13 @@ pub async fn run<D: Driver>(
             let unchanged = earlier
                 .remove(&instance)
                 .filter(|(earlier_goal, _)| *earlier_goal == goal);
-            let begin = || tokio::spawn(change(Arc::clone(&driver), Arc::clone(&sources), spec));
-            tasks.insert(
-                instance,
-                unchanged.unwrap_or_else(|| (goal, AbortOnDropHandle::new(begin()))),
-            );
+            let task = unchanged.unwrap_or_else(|| {
+                let changing = change_until_done(Arc::clone(&driver), Arc::clone(&sources), spec);
+                (goal, AbortOnDropHandle::new(tokio::spawn(changing)))
+            });
+            tasks.insert(instance, task);
         }
+        // This aborts the tasks of the VMs that no longer run.
         drop(earlier);
         tokio::select! {
             Ok(()) = changed.changed() => {}
@@ -50,7 +51,11 @@ pub async fn run<D: Driver>(
     }
 }
 
-async fn change<D: Driver>(driver: Arc<D>, sources: Arc<dyn Sources>, spec: Arc<GuestSpec>) {
+async fn change_until_done<D: Driver>(
+    driver: Arc<D>,
+    sources: Arc<dyn Sources>,
+    spec: Arc<GuestSpec>,
+) {
     let mut pause = PAUSE_MIN;
     while let Err(error) = driver.change_discs(&spec, &*sources).await {
         tracing::warn!(instance = %spec.instance, %error, "cannot change a CD");

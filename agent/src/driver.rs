@@ -46,6 +46,7 @@ pub enum Recovered {
 /// A disk that can be backed up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskId {
+    /// The root disk that an instance has in this placement, as opposed to a volume.
     Own(InstanceId, PlacementEpoch),
     Volume(VolumeId),
 }
@@ -216,7 +217,7 @@ pub trait Driver: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Likewise the encrypted state of its TPM.
+    /// The encrypted TPM state of the VM that boots from a disk. Empty if there is none here.
     fn tpm_state(&self, _disk: DiskId) -> Result<Vec<u8>, DriverError> {
         Ok(Vec::new())
     }
@@ -232,12 +233,12 @@ pub trait Driver: Send + Sync + 'static {
     fn screenshot(
         &self,
         _instance: InstanceId,
-        _asked: ScreenshotTarget,
+        _request: ScreenshotTarget,
     ) -> impl Future<Output = Result<Screenshot, DriverError>> + Send {
         std::future::ready(Err(DriverError::host("take screenshot", UNSUPPORTED)))
     }
 
-    /// Makes room for the file of an import.
+    /// Starts the import of an image. The result receives the file, and then converts it.
     fn conversion(&self) -> std::io::Result<crate::sandbox::convert::Conversion> {
         Err(std::io::Error::other(UNSUPPORTED))
     }
@@ -259,9 +260,10 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(Ok(BootReport::default()))
     }
 
+    /// Surveys this host's network links.
     fn links(
         &self,
-        _asked: LinksTarget,
+        _request: LinksTarget,
     ) -> impl Future<Output = Result<LinkReport, DriverError>> + Send {
         std::future::ready(Ok(LinkReport::default()))
     }
@@ -316,6 +318,7 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(BTreeMap::new())
     }
 
+    /// The sleep status of the instances, and the means to keep one awake.
     fn sleepers(&self) -> Arc<Sleepers> {
         Arc::default()
     }

@@ -59,19 +59,20 @@ fn guests(writer: &mut MetricsWriter<'_>, view: &View) {
         InstanceState::Deleted,
         InstanceState::Failed,
     ];
-    let word = |state: InstanceState| {
+    let label = |state: InstanceState| {
         let name = state.as_str_name().trim_start_matches("INSTANCE_STATE_");
         name.to_ascii_lowercase()
     };
-    let mut counts: BTreeMap<String, u64> = STATES.map(|state| (word(state), 0)).into();
-    for seen in view.instances.values() {
-        *counts.entry(word(seen.state())).or_default() += 1;
+    let mut counts: BTreeMap<String, u64> = STATES.map(|state| (label(state), 0)).into();
+    for instance in view.instances.values() {
+        *counts.entry(label(instance.state())).or_default() += 1;
     }
     let help = "Instances on this host by state, as reported";
     writer.gauges("nube_agent_instances", help, "state", counts);
-    let live = |state| matches!(state, InstanceState::Running | InstanceState::Stopping);
+    let has_process = |state| matches!(state, InstanceState::Running | InstanceState::Stopping);
     let machines = view.instances.values();
-    let machines = machines.filter(|seen| live(seen.state()) && !seen.run_id.is_empty());
+    let machines =
+        machines.filter(|instance| has_process(instance.state()) && !instance.run_id.is_empty());
     writer.gauge(
         "nube_agent_machines",
         "Guest processes that are known to be running",
@@ -96,7 +97,7 @@ fn host(writer: &mut MetricsWriter<'_>) {
     );
 }
 
-/// Not recursive: the cache has no subdirectories.
+/// Sums the sizes of a directory's files. It is not recursive: the cache has no subdirectories.
 fn bytes_in(dir: &std::path::Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return 0;

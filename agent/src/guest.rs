@@ -64,7 +64,8 @@ pub struct GuestSpec {
     /// The seed is an OpenStack config drive instead of a NoCloud volume.
     #[serde(default)]
     pub config_drive: bool,
-    /// Whose turn its work takes. `None` in older records, and for the host's own work.
+    /// The project in whose turn its work is queued. `None` in older records and for the host's
+    /// work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ProjectId>,
     /// Operations and MiB per second of a VM's own disk, where 0 is no limit.
@@ -73,7 +74,7 @@ pub struct GuestSpec {
     /// The processor has neither VT-x nor AMD-V.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_nesting: bool,
-    /// `None` if the VM has never had any.
+    /// The VM's discs and rescue system. `None` if it has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media: Option<Box<Media>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -51,6 +51,7 @@ impl Health {
         }
     }
 
+    /// Puts the CPU features of the host, and those that its guests get, into the `Hello`.
     async fn describe_cpu(&self, hello: &watch::Sender<Hello>) -> Result<(), String> {
         let (host, _) = self.prober().probe("host").await?;
         let guest = match &self.cpu_model {
@@ -73,8 +74,8 @@ impl Health {
             return problems;
         };
         let cause = match self.prober().probe(model).await {
-            Ok((_, lacks)) if lacks.is_empty() => return problems,
-            Ok((_, lacks)) => format!("this host lacks {}", lacks.join(", ")),
+            Ok((_, missing)) if missing.is_empty() => return problems,
+            Ok((_, missing)) => format!("this host lacks {}", missing.join(", ")),
             Err(error) => error,
         };
         let cause = format!("cpu_model `{model}`: {cause}");
@@ -102,12 +103,13 @@ impl Health {
         });
     }
 
+    /// Keeps the problems in the `Hello` current, and logs each new one.
     async fn watch(&self, hello: &watch::Sender<Hello>) {
         let mut changes = Changes::here();
         let mut starts = self.starts.subscribe();
-        let mut of_host = self.check_host().await;
+        let mut host_problems = self.check_host().await;
         loop {
-            let problems = of_host
+            let problems = host_problems
                 .iter()
                 .cloned()
                 .chain(check::forwarding().await)
@@ -129,8 +131,10 @@ impl Health {
                 () = tokio::time::sleep(INTERVAL) => false,
             };
             tokio::time::sleep(REST).await;
-            if has_started_or_failed || !of_host.is_empty() {
-                of_host = self.check_host().await;
+            // The full check starts programs, so it is repeated only if its result may have
+            // changed.
+            if has_started_or_failed || !host_problems.is_empty() {
+                host_problems = self.check_host().await;
             }
         }
     }

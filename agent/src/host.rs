@@ -45,9 +45,9 @@ pub async fn blocking<T: Send + 'static>(
 pub async fn cancellable<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> bool) -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    let left = tokio_util::sync::CancellationToken::new();
-    let _leaves = left.clone().drop_guard();
-    blocking(move || work(&|| left.is_cancelled())).await
+    let cancelled = tokio_util::sync::CancellationToken::new();
+    let _cancel_on_drop = cancelled.clone().drop_guard();
+    blocking(move || work(&|| cancelled.is_cancelled())).await
 }
 
 /// Treats a missing file as success.

@@ -85,6 +85,20 @@ struct Shared {
     /// part file.
     fetching: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
 }
+/// A file in the cache's directory. The order of the fields sorts the least recently used first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CachedFile {
+    used_at: SystemTime,
+    bytes: u64,
+    name: String,
+}
+
+impl CachedFile {
+    /// Part files and unpacked files are named `<digest>.<suffix>`.
+    fn digest(&self) -> &str {
+        self.name.split('.').next().unwrap_or_default()
+    }
+}
 
 struct Wanted<'a> {
     sha256: &'a str,
@@ -123,6 +137,7 @@ impl<S: BlobSource> Cache<S> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the path of a verified file, which it fetches if necessary.
     async fn file(&self, wanted: &Wanted<'_>) -> Result<PathBuf, Error> {
         let path = self.path(wanted.sha256);
         if self.is_here(wanted) {
@@ -131,6 +146,7 @@ impl<S: BlobSource> Cache<S> {
         }
         let lock = {
             let mut shared = self.shared();
+            // Forget the locks that no task holds or waits for.
             shared
                 .fetching
                 .retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -174,49 +190,52 @@ impl<S: BlobSource> Cache<S> {
             .is_ok_and(|meta| meta.len() == wanted.size_bytes)
     }
 
-    /// Evicts unused files, oldest first, until `wanted_bytes` more fit.
-    fn allocate(&self, sha256: &str, wanted_bytes: u64) -> Result<(), Error> {
+    /// Lists the cache, least recently used first.
+    fn files_by_age(&self) -> io::Result<Vec<CachedFile>> {
+        const BLOCK_BYTES: u64 = 512;
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let meta = entry.metadata()?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            // Root file systems are sparse.
-            let bytes = meta.len().min(meta.blocks() * 512);
-            files.push((meta.modified()?, bytes, name));
+            files.push(CachedFile {
+                used_at: meta.modified()?,
+                // Root file systems are sparse.
+                bytes: meta.len().min(meta.blocks() * BLOCK_BYTES),
+                name: entry.file_name().to_string_lossy().into_owned(),
+            });
         }
         files.sort();
-        let others = |name: &str| !name.starts_with(sha256);
-        let mut used: u64 = files
-            .iter()
-            .filter(|(_, _, name)| others(name))
-            .map(|(_, size, _)| size)
-            .sum();
-        let (pinned, busy): (BTreeSet<_>, BTreeSet<_>) = {
+        Ok(files)
+    }
+
+    /// Evicts unused files, oldest first, until `wanted_bytes` more fit.
+    fn allocate(&self, sha256: &str, wanted_bytes: u64) -> Result<(), Error> {
+        let mut others = self.files_by_age()?;
+        others.retain(|file| !file.name.starts_with(sha256));
+        let mut used: u64 = others.iter().map(|file| file.bytes).sum();
+        let (pinned, fetching): (BTreeSet<_>, BTreeSet<_>) = {
             let shared = self.shared();
             (
                 shared.pinned.clone(),
                 shared.fetching.keys().cloned().collect(),
             )
         };
-        for (_, size, name) in &files {
+        for file in &others {
             if used.saturating_add(wanted_bytes) <= self.limit_bytes {
                 break;
             }
-            // Part files and unpacked files are named `<digest>.<suffix>`.
-            let digest = name.split('.').next().unwrap_or_default();
-            if others(name) && !pinned.contains(digest) && !busy.contains(digest) {
-                fs::remove_file(self.dir.join(name))?;
-                tracing::info!(file = %name, "evicted an unused image file");
-                used = used.saturating_sub(*size);
+            if !pinned.contains(file.digest()) && !fetching.contains(file.digest()) {
+                fs::remove_file(self.dir.join(&file.name))?;
+                tracing::info!(file = %file.name, "evicted an unused image file");
+                used = used.saturating_sub(file.bytes);
             }
         }
-        let is_pinned = |name: &str| pinned.contains(name.split('.').next().unwrap_or_default());
-        let reserved = files
-            .iter()
-            .filter(|(.., name)| others(name) && is_pinned(name));
-        let used = used.saturating_sub(reserved.map(|(_, size, _)| size).sum());
-        if !is_pinned(sha256) && used.saturating_add(wanted_bytes) > self.limit_bytes {
+        // Placement has reserved the space of pinned files, so only the rest must fit the limit.
+        let reserved = others.iter().filter(|file| pinned.contains(file.digest()));
+        let unpinned_bytes = used.saturating_sub(reserved.map(|file| file.bytes).sum());
+        if !pinned.contains(sha256)
+            && unpinned_bytes.saturating_add(wanted_bytes) > self.limit_bytes
+        {
             let wanted_mib = wanted_bytes.div_ceil(1 << 20);
             let limit_mib = self.limit_bytes >> 20;
             return Err(Error::Full {

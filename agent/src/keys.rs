@@ -18,9 +18,15 @@ use crate::reconciler::report::{View, shorten};
 
 /// Reports are not acknowledged.
 const REPORT_EVERY: Duration = Duration::from_secs(3);
-/// Both double after each failure. A hung guest is reported soon, and a slow one still succeeds.
-const PAUSE: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
-const DEADLINE: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
+/// The pause after a failure doubles each time.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// The deadline doubles after each timeout, so a hung guest is reported soon and a slow one
+/// succeeds.
+const DEADLINE_MIN: Duration = Duration::from_secs(10);
+const DEADLINE_MAX: Duration = Duration::from_secs(120);
+/// Each new problem is a log entry, and a guest could vary its errors forever.
+const PROBLEMS_REPORTED_MAX: u32 = 5;
 /// After this long, a guest has finished booting, and attempts become rare.
 const BOOT_MAX: Duration = Duration::from_secs(600);
 const PAUSE_AFTER_BOOT: Duration = Duration::from_secs(60);
@@ -58,12 +64,13 @@ async fn run<D: Driver>(
     let mut ticks = tokio::time::interval(REPORT_EVERY);
     loop {
         let has_work = !changed.borrow().is_empty();
-        let is_due = tokio::select! {
+        let should_report = tokio::select! {
             Ok(()) = changed.changed() => false,
             Ok(()) = view.changed(), if has_work => false,
             () = result_changed.notified() => true,
             _ = ticks.tick() => true,
         };
+        // An update continues only while its run and its keys are the same. Dropping one aborts it.
         let mut earlier = std::mem::take(&mut updates);
         let runs = running(&changed.borrow(), &view.borrow()).into_iter();
         for (spec, run_id) in runs.filter(|(spec, _)| spec.login.version > 0) {
@@ -90,7 +97,7 @@ async fn run<D: Driver>(
         }
         drop(earlier);
         let instances: Vec<_> = updates.values().filter_map(result).collect();
-        if is_due && !instances.is_empty() {
+        if should_report && !instances.is_empty() {
             let report = agent_message::Message::Keys(KeyReport { instances });
             if leader.send(report).await.is_err() {
                 return;
@@ -102,10 +109,10 @@ async fn run<D: Driver>(
 /// Returns those of the instances that run, each with the ID of its run.
 pub(crate) fn running(changed: &Changed, view: &View) -> Vec<(Arc<GuestSpec>, String)> {
     let run = |spec: &Arc<GuestSpec>| {
-        let seen = view.instances.get(&spec.instance)?;
+        let observed = view.instances.get(&spec.instance)?;
         let is_running =
-            seen.state() == InstanceState::Running && seen.placement_epoch == spec.epoch.0;
-        is_running.then(|| (Arc::clone(spec), seen.run_id.clone()))
+            observed.state() == InstanceState::Running && observed.placement_epoch == spec.epoch.0;
+        is_running.then(|| (Arc::clone(spec), observed.run_id.clone()))
     };
     changed.iter().filter_map(run).collect()
 }
@@ -119,6 +126,7 @@ fn result(update: &Update) -> Option<KeyResult> {
     })
 }
 
+/// Retries the update until the keys are final, and publishes each new result.
 async fn install<D: Driver>(
     driver: Arc<D>,
     spec: Arc<GuestSpec>,
@@ -126,14 +134,13 @@ async fn install<D: Driver>(
     result_changed: Arc<tokio::sync::Notify>,
 ) {
     let begun = Instant::now();
-    let mut pause = PAUSE[0];
-    let mut deadline = DEADLINE[0];
-    // Each new text is a log entry, and a guest could vary its errors forever.
-    let mut problems_left = 5_u32;
+    let mut pause = PAUSE_MIN;
+    let mut deadline = DEADLINE_MIN;
+    let mut problems_left = PROBLEMS_REPORTED_MAX;
     loop {
         let installed = timeout(deadline, driver.install_keys(&spec)).await;
         let installed = installed.unwrap_or_else(|_| {
-            deadline = DEADLINE[1].min(deadline * 2);
+            deadline = DEADLINE_MAX.min(deadline * 2);
             Err("the guest did not answer in time".to_owned())
         });
         if installed
@@ -143,25 +150,24 @@ async fn install<D: Driver>(
             driver.sleepers().until_awake(spec.instance).await;
             continue;
         }
-        let problem = Some(
-            installed
-                .as_ref()
-                .err()
-                .map_or_else(String::new, |problem| shorten(problem)),
-        );
-        if *result.borrow() != problem && (installed.is_ok() || problems_left > 0) {
+        let problem = Some(match &installed {
+            Ok(_) => String::new(),
+            Err(problem) => shorten(problem),
+        });
+        let may_report = installed.is_ok() || problems_left > 0;
+        if *result.borrow() != problem && may_report {
             problems_left = problems_left.saturating_sub(installed.is_err().into());
             result.send_replace(problem);
             result_changed.notify_one();
         }
         let is_booting = begun.elapsed() < BOOT_MAX;
         match installed {
-            Ok(KeysInstalled::ForNow) if is_booting => sleep(PAUSE[1]).await,
+            Ok(KeysInstalled::ForNow) if is_booting => sleep(PAUSE_MAX).await,
             Ok(_) => return,
             Err(_) if is_booting => sleep(pause).await,
             Err(_) => sleep(PAUSE_AFTER_BOOT).await,
         }
-        pause = PAUSE[1].min(pause * 2);
+        pause = PAUSE_MAX.min(pause * 2);
     }
 }
 

@@ -27,6 +27,7 @@ pub fn main() -> ExitCode {
         // This comes before anything else, because the process may hang and be killed.
         return host::accelerator::probe_child();
     }
+    // These helpers run without logging and without the umask below.
     match args.command {
         Command::Fencer { pid } => return fencer::run(pid),
         Command::Containers => return fork_server::run(),
@@ -116,6 +117,7 @@ fn run_logged(config: Config, format: Format) -> anyhow::Result<()> {
         let endpoint = config.otlp_endpoint.as_deref();
         let instance = || config.node_id.to_string();
         let exporter = endpoint.map(|to| Exporter::start(to, "cloud-agent", instance()));
+        // An exporter's failure is returned only after logging has started, so that it is logged.
         let (exporter, failed) = match exporter.transpose() {
             Ok(exporter) => (exporter, None),
             Err(error) => (None, Some(error)),

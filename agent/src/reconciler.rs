@@ -138,7 +138,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             unexplained = core.view().unknown.len(),
             "looked at the host"
         );
-        let (view, seen) = watch::channel(core.view().clone());
+        let (view, view_receiver) = watch::channel(core.view().clone());
         let mut reconciler = Self {
             core,
             driver,
@@ -158,7 +158,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         };
         let paused = reconciler.driver.paused().borrow().clone();
         reconciler.feed(Input::Paused(paused));
-        Ok((reconciler, seen))
+        Ok((reconciler, view_receiver))
     }
 
     /// Runs until the sender of events is gone. Guests stay as they are.
@@ -167,7 +167,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         let mut paused = WatchStream::new(self.driver.paused());
         let mut resuming = WatchStream::new(self.driver.resuming());
         loop {
-            let sleep = self.sleep();
+            let sleep = self.time_until_wake();
             tokio::select! {
                 biased;
                 Some(ended) = self.ended.recv() => {
@@ -203,6 +203,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
+    /// Cancels the prepares and starts that a newer stop or deletion has made pointless.
     fn cancel_starts(&self, desired_list: &[DesiredInstance]) {
         let is_off = |desired: &&DesiredInstance| {
             matches!(desired.desire, Desire::Stopped | Desire::Deleted)
@@ -216,13 +217,14 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
-    fn sleep(&self) -> Duration {
+    fn time_until_wake(&self) -> Duration {
         let wait_ms = self.wake_at_ms.map_or(IDLE_MS, |at_ms| {
             at_ms.saturating_sub(self.clock.now_ms()).min(IDLE_MS)
         });
         Duration::from_millis(wait_ms)
     }
 
+    /// Passes the result of a finished verb to the core. An aborted fetch has none.
     fn joined(&mut self, joined: Option<Result<(InstanceId, u64, Done), JoinError>>) {
         match joined {
             Some(Ok((instance, token, done))) => {

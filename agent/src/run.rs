@@ -189,10 +189,10 @@ async fn overlay_address(config: &Config) -> Option<Ipv4Addr> {
             continue;
         };
         if socket.connect(controller).await.is_ok()
-            && let Ok(IpAddr::V4(own)) = socket.local_addr().map(|own| own.ip())
-            && !own.is_loopback()
+            && let Ok(IpAddr::V4(address)) = socket.local_addr().map(|own| own.ip())
+            && !address.is_loopback()
         {
-            return Some(own);
+            return Some(address);
         }
     }
     None
@@ -208,6 +208,7 @@ fn image_cache(
     Ok(Arc::new(images.context("cannot open the image cache")?))
 }
 
+/// Recovers the host's state, connects and starts all tasks, and runs until a signal.
 async fn serve<D: Driver + Storage>(
     config: Config,
     driver: D,
@@ -226,11 +227,12 @@ async fn serve<D: Driver + Storage>(
     let (clock, cache) = (Clock::BootTime, Arc::clone(&images));
     let recovery = Reconciler::recover(driver.clone(), cache, journal.clone(), deadline, clock);
     let (reconciler, view) = recovery.await?;
+    // Create the channels and the parts that they connect.
     let (to_reconciler, for_reconciler) = mpsc::channel(EVENTS_QUEUED);
     let (to_hub, for_hub) = mpsc::channel(EVENTS_QUEUED);
     let (roster, addresses) = Roster::new(config.controllers.clone(), journal.controllers()?);
     let overlay = networks.as_ref().and_then(|networks| networks.overlay);
-    let (desired, requested) = mpsc::unbounded_channel();
+    let (desired, changes) = mpsc::unbounded_channel();
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
     let (handshake, keys) = watch::channel(None);
     let senders = (to_reconciler.clone(), tell.clone());
@@ -239,7 +241,7 @@ async fn serve<D: Driver + Storage>(
     tasks.spawn(key_task);
     let wanted = (changed_keys.subscribe(), view.clone());
     tasks.spawn(crate::discs::run(driver.clone(), images.clone(), wanted));
-    let network_task = networks.map(|networks| networks.task(&config, requested, tell, handshake));
+    let network_task = networks.map(|networks| networks.task(&config, changes, tell, handshake));
     let hub = HubTask::new(
         agent_epoch,
         obeyed_term,
@@ -257,8 +259,8 @@ async fn serve<D: Driver + Storage>(
     );
     crate::exporter::start(&config, view.clone());
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
-    let known = (facts, answer);
-    let hello = watch::Sender::new(hello(&config, known, driver.name(), agent_epoch, overlay));
+    let host = (facts, answer);
+    let hello = watch::Sender::new(hello(&config, host, driver.name(), agent_epoch, overlay));
     tasks.spawn(driver.clone().run_sleepers(hello.borrow().memory_mib));
     let shared = Arc::new(link::Shared {
         hello: hello.subscribe(),
@@ -269,6 +271,7 @@ async fn serve<D: Driver + Storage>(
         controllers: controllers.clone(),
         streams: Arc::new(Streams::new(driver, images)),
     });
+    // The remaining tasks start only now that the handshake is ready.
     tasks.spawn(Arc::clone(&shared.streams).sample());
     network_task.map(|task| tasks.spawn(task.run()));
     health.map(|health| tasks.spawn(health.run(hello)));
@@ -276,7 +279,7 @@ async fn serve<D: Driver + Storage>(
     tasks.spawn(hub.run(for_hub));
     tasks.spawn(renew::run(tls, controllers));
     tasks.spawn(roster::run(shared, addresses));
-    until_asked(tasks).await
+    until_signal(tasks).await
 }
 
 /// Starts the work on volumes and moves, the reports on sleep, and the builds of boot snapshots.
@@ -284,18 +287,18 @@ fn storage_tasks<D: Driver + Storage>(
     config: &Config,
     (driver, images): (&Arc<D>, &Arc<Cache<Controllers>>),
     reconciler: &Reconciler<D, Cache<Controllers>>,
-    senders: (
+    (to_reconciler, to_leader): (
         mpsc::Sender<crate::reconciler::Event>,
-        mpsc::Sender<nube_proto::agent::v1::agent_message::Message>,
+        mpsc::Sender<agent_message::Message>,
     ),
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(driver.sleepers().send_reports(senders.1.clone()));
+    tasks.spawn(driver.sleepers().send_reports(to_leader.clone()));
     let parts = storage::Parts {
         driver: driver.clone(),
         sources: images.clone(),
-        reconciler: senders.0,
-        leader: senders.1,
+        reconciler: to_reconciler,
+        leader: to_leader,
     };
     let desired = reconciler.storage.subscribe();
     tasks.spawn(storage::run(parts, desired, Clock::BootTime));
@@ -307,7 +310,7 @@ fn storage_tasks<D: Driver + Storage>(
 }
 
 /// Waits for SIGTERM or SIGINT, or fails if a task exits.
-async fn until_asked(mut tasks: JoinSet<()>) -> anyhow::Result<()> {
+async fn until_signal(mut tasks: JoinSet<()>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
@@ -466,7 +469,7 @@ fn hello(
         drivers: drivers(config, driver),
         labels: config.labels.clone(),
         unknown_resources: Vec::new(),
-        overlay_address: overlay.map_or_else(String::new, |own| own.to_string()),
+        overlay_address: overlay.map_or_else(String::new, |address| address.to_string()),
         // Filled in at each handshake.
         overlay_key: Bytes::new(),
         overlay_key_next: Bytes::new(),

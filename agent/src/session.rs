@@ -109,6 +109,7 @@ impl HubTask {
                     None
                 }
                 changed = self.view.changed() => match changed {
+                        // `changed` has cleared the mark, which `feed_view_or_tick` needs.
                     Ok(()) => {
                         self.view.mark_changed();
                         None
@@ -118,18 +119,18 @@ impl HubTask {
                 _ = tick.tick() => None,
             };
             // Update the view first, so that a report triggered by the event is current.
-            let mut outputs = self.look();
+            let mut outputs = self.feed_view_or_tick();
             if let Some((link, event)) = event {
                 outputs.extend(self.link_event(link, event));
             }
             for output in outputs {
                 self.carry_out(output).await;
             }
-            self.show();
+            self.update_gauges();
         }
     }
 
-    fn look(&mut self) -> Vec<HubOutput> {
+    fn feed_view_or_tick(&mut self) -> Vec<HubOutput> {
         let now_ms = self.clock.now_ms();
         if !self.view.has_changed().unwrap_or(false) {
             return self.hub.handle(now_ms, HubInput::Tick);
@@ -149,7 +150,7 @@ impl HubTask {
                 HubInput::LinkDown(link)
             }
             LinkEvent::Received(message) => {
-                self.count(link, &message);
+                self.count_acknowledgement(link, &message);
                 HubInput::Received(link, message)
             }
         };
@@ -164,6 +165,7 @@ impl HubTask {
                 unlisted,
                 fence_epoch,
             } => {
+                // The tasks for keys and discs get the instances where those may have changed.
                 let changed = desired_list
                     .iter()
                     .filter_map(|desired| match &desired.desire {
@@ -175,6 +177,7 @@ impl HubTask {
                 let named = desired_list.iter().map(|desired| desired.instance);
                 let named: BTreeSet<_> = named.chain(unlisted.iter().flatten().copied()).collect();
                 self.channels.keys.send_modify(|specs| {
+                    // A complete list replaces all of them, and a partial one those that it names.
                     specs.retain(|spec| unlisted.is_some() && !named.contains(&spec.instance));
                     specs.extend(changed);
                 });
@@ -246,7 +249,7 @@ impl HubTask {
         }
     }
 
-    fn count(&self, link: LinkId, message: &controller_message::Message) {
+    fn count_acknowledgement(&self, link: LinkId, message: &controller_message::Message) {
         use controller_message::Message;
         match message {
             Message::HeartbeatAck(_) => {
@@ -259,7 +262,7 @@ impl HubTask {
         }
     }
 
-    fn show(&self) {
+    fn update_gauges(&self) {
         let events = metrics::events();
         events.leader.set(self.hub.leader().is_some().into());
         events.obeyed_term.set(self.hub.obeyed_term().cast_signed());

@@ -101,8 +101,8 @@ impl Parts {
     }
 }
 
-/// Guests decide how large their UEFI variables and TPMs are, and a message that is too long would
-/// end the host's session.
+/// Splits a report into parts of limited size. Guests decide how large their UEFI variables and
+/// TPMs are, and a message that is too long would end the host's session.
 fn split(mut report: StorageReport) -> Vec<StorageReport> {
     let mut parts = Vec::new();
     let mut bytes = 0;
@@ -163,6 +163,7 @@ pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock
     }
 }
 
+/// Starts a job's task, which first waits for the earlier task with the same key.
 fn begin(
     parts: &Parts,
     running: &mut Running,

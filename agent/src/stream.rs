@@ -111,6 +111,7 @@ impl<D: Driver> Streams<D> {
         });
     }
 
+    /// Opens the stream's target, attaches to the controller, and relays until the stream ends.
     async fn serve(
         &self,
         mut client: AgentServiceClient<Channel>,
@@ -125,6 +126,7 @@ impl<D: Driver> Streams<D> {
             (Some(_), _) => self.target(&open).await,
             (None, _) => Err("too many streams of this instance are open; close some".to_owned()),
         };
+        // The first message reports the outcome, so the call is made even after a failure.
         let account = traffic::Account::new(&self.driver, &self.limiter, &open);
         let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
         let error = target
@@ -179,7 +181,7 @@ impl<D: Driver> Streams<D> {
         }
     }
 
-    /// A session keeps its instance awake.
+    /// Wakes the instance for an interactive stream, and keeps it awake while the result lives.
     async fn wake(&self, open: &OpenStream) -> Result<Option<KeepAwake>, DriverError> {
         let session = match &open.kind {
             Some(open_stream::Kind::Tunnel(tunnel)) if !tunnel.knock => {
@@ -218,16 +220,16 @@ impl<D: Driver> Streams<D> {
                 console.map(Target::Console).map_err(|e| e.to_string())
             }
             Some(open_stream::Kind::Screen(_)) => self.screen(id).await,
-            Some(open_stream::Kind::Screenshot(asked)) => {
+            Some(open_stream::Kind::Screenshot(request)) => {
                 let _turn = self.screenshots.take(open.project_id.clone()).await;
-                Target::message(self.driver.screenshot(id, *asked).await)
+                Target::message(self.driver.screenshot(id, *request).await)
             }
             Some(open_stream::Kind::Exec(_)) => match self.execs.take(id) {
                 Some(place) => Ok(Target::Exec(id, place)),
                 None => Err("too many commands run in this container; end some".to_owned()),
             },
             Some(open_stream::Kind::Disk(disk)) => Ok(Target::Disk(id, *disk)),
-            Some(open_stream::Kind::Backup(asked)) => Target::backup(id, asked),
+            Some(open_stream::Kind::Backup(request)) => Target::backup(id, request),
             Some(open_stream::Kind::Files(files)) => {
                 let image = files.image.clone().ok_or("no image was named")?;
                 Ok(Target::Files(Box::new(convert::image(
@@ -278,8 +280,8 @@ impl<D: Driver> Streams<D> {
         let give_up_at = begun + wait;
         loop {
             // A tenth of the elapsed time, so that one attempt adds little delay.
-            let patience = (begun.elapsed() / 10).clamp(ATTEMPT_FIRST, ATTEMPT_MAX);
-            let error = match timeout(patience, self.attempt(id, port, target.knock)).await {
+            let attempt_limit = (begun.elapsed() / 10).clamp(ATTEMPT_FIRST, ATTEMPT_MAX);
+            let error = match timeout(attempt_limit, self.attempt(id, port, target.knock)).await {
                 Ok(Ok(target)) => return Ok(target),
                 Ok(Err(error)) => error.to_string(),
                 Err(_late) => format!("port {port} of the guest does not answer"),
@@ -332,12 +334,14 @@ impl Target {
         disks.collect::<Result<_, _>>().map(Self::Backup)
     }
 
+    /// Returns a target that sends one encoded message.
     fn message(answer: Result<impl prost::Message, DriverError>) -> Result<Self, String> {
         let answer = answer.map_err(|error| error.to_string())?;
         Ok(Self::Log(answer.encode_to_vec().into()))
     }
 }
 
+/// Sends the bytes in chunks, and waits until the reader has them all.
 async fn send_log(
     log: &Bytes,
     up: mpsc::Sender<StreamUp>,
@@ -377,17 +381,17 @@ async fn splice(
     down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
 ) -> Result<(), String> {
     let (reader, writer) = guest.into_split();
-    let (moved, mut seen) = watch::channel(Instant::now());
+    let (last_activity, mut activity) = watch::channel(Instant::now());
     let copies = async {
         tokio::try_join!(
-            to_client(reader, up, &moved),
-            to_guest(writer, down, &moved)
+            to_client(reader, up, &last_activity),
+            to_guest(writer, down, &last_activity)
         )
     };
     let idle = async {
         loop {
-            let until = *seen.borrow_and_update() + IDLE_MAX;
-            if timeout_at(until, seen.changed()).await.is_err() {
+            let until = *activity.borrow_and_update() + IDLE_MAX;
+            if timeout_at(until, activity.changed()).await.is_err() {
                 return;
             }
         }
@@ -402,7 +406,7 @@ async fn splice(
 async fn to_client(
     mut guest: OwnedReadHalf,
     up: mpsc::Sender<StreamUp>,
-    moved: &watch::Sender<Instant>,
+    last_activity: &watch::Sender<Instant>,
 ) -> Result<(), String> {
     let mut read_bytes = READ_BYTES_FIRST;
     let mut buffer = BytesMut::new();
@@ -418,7 +422,7 @@ async fn to_client(
         if count >= read_bytes {
             read_bytes = (read_bytes * 2).min(CHUNK_BYTES);
         }
-        moved.send_replace(Instant::now());
+        last_activity.send_replace(Instant::now());
         while !buffer.is_empty() {
             let chunk = buffer.split_to(buffer.len().min(CHUNK_BYTES)).freeze();
             send(&up, chunk).await?;
@@ -430,7 +434,7 @@ async fn to_client(
 async fn to_guest(
     mut guest: OwnedWriteHalf,
     mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
-    moved: &watch::Sender<Instant>,
+    last_activity: &watch::Sender<Instant>,
 ) -> Result<(), String> {
     while let Some(chunk) = down.next().await {
         let chunk = chunk.map_err(|status| status.message().to_owned())?;
@@ -438,7 +442,7 @@ async fn to_guest(
             .write_all(&chunk.data)
             .await
             .map_err(|e| e.to_string())?;
-        moved.send_replace(Instant::now());
+        last_activity.send_replace(Instant::now());
     }
     guest.shutdown().await.map_err(|e| e.to_string())
 }

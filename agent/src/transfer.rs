@@ -36,17 +36,24 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes sent, and bytes in all.
 #[derive(Debug, Default)]
-pub struct Progress(pub AtomicU64, pub AtomicU64);
+pub struct Progress {
+    done: AtomicU64,
+    total: AtomicU64,
+}
 
 impl Progress {
     pub fn set(&self, done: u64, total: u64) {
-        self.0.store(done, Ordering::Relaxed);
-        self.1.store(total, Ordering::Relaxed);
+        self.done.store(done, Ordering::Relaxed);
+        self.total.store(total, Ordering::Relaxed);
+    }
+
+    pub fn add(&self, bytes: u64) {
+        self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub fn get(&self) -> (u64, u64) {
-        let done = self.0.load(Ordering::Relaxed);
-        (done, self.1.load(Ordering::Relaxed).max(done))
+        let done = self.done.load(Ordering::Relaxed);
+        (done, self.total.load(Ordering::Relaxed).max(done))
     }
 }
 
@@ -58,7 +65,7 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)
 }
 
-/// The source's end of a move.
+/// The target host, as the source of a move connects to it.
 pub struct Target {
     name: String,
     address: SocketAddr,
@@ -81,7 +88,7 @@ impl Target {
             let tcp = TcpStream::connect(self.address).await?;
             tune(&tcp)?;
             let mut stream = self.key.connect(&self.name, tcp).await?;
-            // The target sends it when it takes the connection.
+            // The target sends one byte when it takes the connection.
             stream.read_u8().await.map(|_| stream)
         };
         timeout(SILENCE_MAX, connecting).await?
@@ -113,7 +120,7 @@ pub struct Listener {
     accepting: OnceCell<AbortOnDropHandle<()>>,
 }
 
-/// The target's end of a move. Dropping it refuses further connections.
+/// The source host, as the target of a move accepts it. Dropping it refuses further connections.
 pub struct Source {
     name: String,
     expected: Expected,
@@ -121,6 +128,7 @@ pub struct Source {
 }
 
 impl Listener {
+    /// Accepts this move's connections from now on.
     pub async fn expect(&self, id: OperationId, key: &[u8; 32]) -> io::Result<Source> {
         let listen = async || {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, MOVE_PORT)).await?;
@@ -167,6 +175,7 @@ async fn accept(listener: TcpListener, expected: Expected) {
 }
 
 impl Source {
+    /// Waits for the source's next connection, and confirms it with one byte.
     pub async fn take(&mut self) -> io::Result<Stream> {
         let stream = timeout(MEET_MAX + SILENCE_MAX, self.streams.recv())
             .await
@@ -190,6 +199,7 @@ pub fn broken(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, text)
 }
 
+/// Sends a message as its length and its JSON.
 pub async fn send(stream: &mut Stream, message: &(impl Serialize + Sync)) -> io::Result<()> {
     let text = serde_json::to_vec(message)?;
     let length = u32::try_from(text.len()).map_err(io::Error::other)?;

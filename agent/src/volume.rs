@@ -147,6 +147,8 @@ impl Volumes {
             for spec in list {
                 let is_same = |entry: &Entry| {
                     (&entry.spec.user, entry.spec.writer) == (&spec.user, spec.writer)
+                    // Facts last as long as the writer, and readiness as long as the writer and the
+                    // user.
                 };
                 let previous = before.remove(&spec.id);
                 let facts = previous
@@ -175,6 +177,7 @@ impl Volumes {
             .unwrap_or_default()
     }
 
+    /// Changes a volume's facts, without waking those who wait for the table.
     pub fn note(&self, id: VolumeId, change: impl FnOnce(&mut Facts)) {
         self.table.send_if_modified(|table| {
             if let Some(entry) = table.get_mut(&id) {
@@ -238,7 +241,7 @@ impl Volumes {
         })
     }
 
-    /// SleepSettings the work on one volume. Take it before an instance's lock.
+    /// Orders the work on one volume. Take it before an instance's lock.
     pub async fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
         let turn = {
             let mut locks = lock(&self.locks);
@@ -269,7 +272,7 @@ impl Volumes {
             .open(path)
     }
 
-    /// The file must be synced.
+    /// Turns the file of [`Self::begin_file`] into the volume. The file must be synced.
     pub fn keep(&self, id: VolumeId) -> io::Result<()> {
         durable::rename(&self.path(id, "part"), &self.file(id))
     }

@@ -18,7 +18,8 @@ fn is_idle() -> bool {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     // The load is a fixed-point number with 16 fractional bits.
     let load = rustix::system::sysinfo().loads[0];
-    load * 2 < (cpus as u64) << 16
+    let all_cpus_busy = (cpus as u64) << 16;
+    load * 2 < all_cpus_busy
 }
 
 pub async fn run<D: Driver>(

@@ -22,8 +22,8 @@ pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
     let path = data_dir.canonicalize();
     let path = path.unwrap_or_else(|_| data_dir.to_owned());
     let digest: [u8; 32] = Sha256::digest(path.as_os_str().as_encoded_bytes()).into();
-    let [a, b, c, d, e, f, g, h, ..] = digest;
-    NodeId(node.0 ^ u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+    let digest_prefix = u64::from_be_bytes(*digest.first_chunk().expect("32 bytes"));
+    NodeId(node.0 ^ digest_prefix)
 }
 
 #[derive(Debug, Clone)]
@@ -42,8 +42,9 @@ pub struct Target {
 pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     let cgroups = Cgroups::detect(target.node.hex())?;
-    let names = cgroups.list();
+    let cgroup_names = cgroups.list();
 
+    // Kill every process that has a guest's uid or is in one of the node's cgroups.
     let boot_id = process::boot_id()?;
     let mut pids: Vec<u32> = uid::range(target.uid_base)
         .ok_or_else(|| io::Error::other("uid_base must be 65536 or more"))
@@ -51,7 +52,7 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         .into_values()
         .flatten()
         .collect();
-    for name in &names {
+    for name in &cgroup_names {
         pids.extend(cgroups.processes(name)?);
     }
     pids.sort_unstable();
@@ -59,6 +60,7 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     process::kill_all(&pids, &boot_id).await?;
     removed.extend(pids.iter().map(|pid| format!("process {pid}")));
 
+    // Without processes, the volumes, networks and cgroups are free to be removed.
     let ceph = Ceph {
         config: None,
         volumes: &Volumes::open(&target.instances_dir)?,
@@ -71,22 +73,22 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         removed.push(format!("network namespace {name}"));
     }
     clean_host(target).await?;
-    for name in names {
+    for name in cgroup_names {
         cgroups.remove(&name).await?;
         removed.push(format!("cgroup {name}"));
     }
-    unless_absent(std::fs::remove_dir_all(super::local::sleep::key_directory(
-        target.node,
-    )))?;
+    let sleep_keys = super::local::sleep::key_directory(target.node);
+    unless_absent(std::fs::remove_dir_all(sleep_keys))?;
     cgroups.remove_node()?;
     cgroups.remove_top()?;
+    // The files go last. These directories are siblings of the instances' directory.
     for name in ["volumes", "sockets", "imports"] {
         unless_absent(std::fs::remove_dir_all(
             target.instances_dir.with_file_name(name),
         ))?;
     }
-    let beside = ["moments", "blank-disks"].map(|name| target.instances_dir.with_file_name(name));
-    for directory in beside.iter().chain([&target.instances_dir]) {
+    let caches = ["moments", "blank-disks"].map(|name| target.instances_dir.with_file_name(name));
+    for directory in caches.iter().chain([&target.instances_dir]) {
         match std::fs::remove_dir_all(directory) {
             Ok(()) => removed.push(format!("directory {}", directory.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -102,12 +102,12 @@ pub struct LocalDriver {
 struct Slot {
     live: Option<Live>,
     /// The record for which this agent process has created or checked the cgroup and the port.
-    standing: Option<Record>,
+    provisioned: Option<Record>,
     /// The VM has resumed from a boot snapshot, and no tunnel has reached it since.
     awaits_first_login: bool,
     /// Why the last change of its discs failed.
     cd_problem: String,
-    /// The queues and the run of a sleeping VM.
+    /// The tap queues and the run of a sleeping VM.
     taps: Vec<std::os::fd::OwnedFd>,
     continues: Option<Run>,
 }
@@ -137,7 +137,7 @@ impl LocalDriver {
             .mode(0o700)
             .create(&config.instances_dir)
             .map_err(fault)?;
-        let held = recover::held_uids(&config.instances_dir).map_err(fault)?;
+        let held_uids = recover::held_uids(&config.instances_dir).map_err(fault)?;
         let (ended, ended_taken) = mpsc::channel(ENDED_QUEUED);
         let stop = CancellationToken::new();
         let cgroups = Cgroups::detect(config.node.hex()).map_err(fault)?;
@@ -164,7 +164,7 @@ impl LocalDriver {
             },
             host,
             uids,
-            held_uids: Mutex::new(held),
+            held_uids: Mutex::new(held_uids),
             slots: Mutex::default(),
             ports: Mutex::default(),
             paused: pause::Paused::default(),
@@ -405,9 +405,9 @@ impl Driver for LocalDriver {
     async fn screenshot(
         &self,
         id: InstanceId,
-        asked: ScreenshotTarget,
+        request: ScreenshotTarget,
     ) -> Result<Screenshot, DriverError> {
-        self.capture_screen(id, asked).await
+        self.capture_screen(id, request).await
     }
 
     fn conversion(&self) -> std::io::Result<Conversion> {
@@ -422,8 +422,8 @@ impl Driver for LocalDriver {
         self.observe_boot(instance).await
     }
 
-    async fn links(&self, asked: LinksTarget) -> Result<LinkReport, DriverError> {
-        self.host.networks.survey(asked).await
+    async fn links(&self, request: LinksTarget) -> Result<LinkReport, DriverError> {
+        self.host.networks.survey(request).await
     }
 
     async fn inventory(&self, in_full: Option<InstanceId>) -> Result<Inventory, DriverError> {

@@ -207,11 +207,10 @@ impl Driver for SimulatedDriver {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.map_err(fault)?;
         let address = listener.local_addr().map_err(fault)?;
-        let (near, far) =
+        let (client, (mut server, _)) =
             tokio::try_join!(TcpStream::connect(address), listener.accept()).map_err(fault)?;
-        let (mut far, _) = far;
-        far.write_all(BANNER).await.map_err(fault)?;
-        Ok(near)
+        server.write_all(BANNER).await.map_err(fault)?;
+        Ok(client)
     }
 
     async fn serial_log(

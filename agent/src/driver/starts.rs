@@ -31,9 +31,10 @@ pub struct Failures {
 }
 
 impl Starts {
+    /// Records a failed start. It keeps only as many instances as it takes to report a problem.
     pub fn failed(&self, (check, effect): StartCheck, instance: InstanceId, error: &DriverError) {
-        self.0.send_modify(|all| {
-            let before = all.remove(check);
+        self.0.send_modify(|by_check| {
+            let before = by_check.remove(check);
             let mut instances = before.map(|before| before.instances).unwrap_or_default();
             if instances.len() < INSTANCES_MIN {
                 instances.insert(instance);
@@ -44,7 +45,7 @@ impl Starts {
                 cause: error.to_string(),
                 effect,
             };
-            all.insert(check, failures);
+            by_check.insert(check, failures);
         });
     }
 

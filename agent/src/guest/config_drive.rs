@@ -20,7 +20,7 @@ const SAVED: &str = "/var/nube-user-data";
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     let keys = seed::key_lines(spec).into_iter().enumerate();
     let keys: Map<_, _> = keys
-        .map(|(at, key)| (format!("key-{at}"), key.into()))
+        .map(|(index, key)| (format!("key-{index}"), key.into()))
         .collect();
     let mut meta_data =
         json!({ "uuid": spec.instance, "hostname": spec.hostname, "public_keys": keys });
@@ -61,6 +61,7 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
     files
 }
 
+/// Returns a cloud-config with the tenant's part, the ban on passwords and the host key.
 fn user_data(spec: &GuestSpec) -> Vec<u8> {
     let tenant_part = block_mapping(&spec.user_data).unwrap_or_else(|| save(&spec.user_data));
     // Of two equal keys, the later one counts.
@@ -95,6 +96,7 @@ fn block_mapping(user_data: &[u8]) -> Option<String> {
         return Some(String::new());
     }
     let body = text.strip_prefix(CLOUD_CONFIG)?;
+    // A config in JSON is rewritten as block-style YAML. YAML loses its document markers.
     let lines: String = match serde_json::from_str::<Map<String, Value>>(body) {
         Ok(keys) => keys
             .into_iter()
@@ -114,8 +116,9 @@ fn block_mapping(user_data: &[u8]) -> Option<String> {
         .then_some(lines)
 }
 
-/// nuageinit applies these keys before the ban on passwords, and exits at a value of another type.
-/// `network` has many such values, and the port's addresses are fixed anyway.
+/// Returns whether nuageinit survives this entry. It applies these keys before the ban on
+/// passwords, and exits at a value of another type. `network` has many such values, and is never
+/// needed.
 fn is_safe(key: &str, value: &Yaml) -> bool {
     let is_list_of = |list: &Yaml, is_item: &dyn Fn(&Yaml) -> bool| {
         list.as_sequence()

@@ -39,6 +39,7 @@ fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
+/// Returns `keys.sh` without its comments, preceded by the shell variables that it reads.
 pub fn script(spec: &GuestSpec, when: When) -> String {
     let login = &spec.login;
     let line = |key: &String| format!("{} {key}\n", marker(key));
@@ -46,6 +47,10 @@ pub fn script(spec: &GuestSpec, when: When) -> String {
         .removed
         .iter()
         .map(|(key, version)| format!("{version}:{key} "));
+    let when = match when {
+        When::Boot => "boot",
+        When::Running => "running",
+    };
     let variables = [
         ("instance", spec.instance.to_string()),
         ("user", login.user.clone()),
@@ -53,15 +58,7 @@ pub fn script(spec: &GuestSpec, when: When) -> String {
         ("keys", seed::key_lines(spec).iter().map(line).collect()),
         ("removed", removed.collect()),
         ("revoked", login.revoked.join(" ")),
-        (
-            "when",
-            if when == When::Boot {
-                "boot"
-            } else {
-                "running"
-            }
-            .to_owned(),
-        ),
+        ("when", when.to_owned()),
         ("confirmation", confirmation(spec)),
         ("unfinished", UNFINISHED.to_owned()),
         ("root", String::new()),

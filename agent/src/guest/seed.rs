@@ -16,6 +16,8 @@ use crate::guest::{GuestSpec, PortSpec, config_drive, domain_of, iso, keys};
 const ENTROPY_BYTES: usize = 64;
 /// Holds the largest user-data and keys several times over.
 const VOLUME_BYTES: usize = 2 << 20;
+/// A FAT label has this fixed length, and is padded with spaces.
+const FAT_LABEL_BYTES: usize = 11;
 /// Sets the machine-id to the VM's UUID on images without direct boot. A copied disk has its
 /// source's id until then, and services that have already started keep it until the next boot. Only
 /// journald is restarted, because it would otherwise write to the source's journal.
@@ -36,9 +38,9 @@ pub type SeedFiles = Vec<(&'static str, Vec<u8>)>;
 /// The only file with a fixed length, which is therefore not passed to a resuming guest.
 pub const ENTROPY: &str = "entropy";
 
-/// The order is fixed, because a resuming guest gets the lengths in this order (`seed.c` in the
-/// micro image). A guest that uses the metadata service gets no files, so that its processes cannot
-/// read them without a token.
+/// Returns the files for fw_cfg. Their order is fixed, because a resuming guest gets the lengths in
+/// this order (`seed.c` in the micro image). A guest that uses the metadata service gets no files,
+/// so that its processes cannot read them without a token.
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     if spec.metadata_only || spec.without_token {
         return Vec::new();
@@ -150,8 +152,9 @@ fn nocloud_files(spec: &GuestSpec) -> SeedFiles {
     names.into_iter().zip(texts).chain([user_data]).collect()
 }
 
+/// Returns a FAT file system that has `files` in the directory `path`.
 fn fat(label: &str, path: &[&str], files: SeedFiles) -> io::Result<Vec<u8>> {
-    let mut padded_label = [b' '; 11];
+    let mut padded_label = [b' '; FAT_LABEL_BYTES];
     padded_label[..label.len()].copy_from_slice(label.as_bytes());
     let mut volume = Cursor::new(vec![0; VOLUME_BYTES]);
     let options = fatfs::FormatVolumeOptions::new().volume_label(padded_label);
@@ -170,6 +173,7 @@ fn fat(label: &str, path: &[&str], files: SeedFiles) -> io::Result<Vec<u8>> {
     Ok(volume.into_inner())
 }
 
+/// Returns cloud-init's meta-data, network configuration and vendor data, in this order.
 pub(crate) fn cloud_texts(spec: &GuestSpec) -> [String; 3] {
     [
         cloud_meta_data(spec),
@@ -192,7 +196,8 @@ pub(crate) fn cloud_meta_data(spec: &GuestSpec) -> String {
     text
 }
 
-/// Format 1 works in every cloud-init without a warning, but has to name the interface.
+/// Returns cloud-init's network configuration. Format 1 works in every cloud-init without a
+/// warning, but has to name the interface.
 pub(crate) fn cloud_network(port: &PortSpec) -> String {
     if !port.is_eth0 {
         return cloud_network_unnamed(port);
@@ -221,6 +226,8 @@ pub(crate) fn cloud_network(port: &PortSpec) -> String {
     format!("version: 1\nconfig: {config}\n")
 }
 
+/// Returns the configuration in format 2, which finds the interface by its MAC.
+///
 /// `gateway4` and `gateway6` are deprecated, but `routes` does not work in cloud-init 22.4: it
 /// turns `::/0` into `::/64`, and with ifupdown it sets no route unless net-tools is installed.
 fn cloud_network_unnamed(port: &PortSpec) -> String {

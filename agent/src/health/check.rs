@@ -64,21 +64,22 @@ async fn cgroups() -> io::Result<()> {
 }
 
 async fn network() -> Option<Problem> {
-    let apart = namespace::run_in(None, || {
+    let in_new_namespace = namespace::run_in(None, || {
         // SAFETY: only the network namespace of this new thread changes.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }?;
         namespace::block_on(devices())
     });
-    apart.await.unwrap_or_else(|error| {
+    in_new_namespace.await.unwrap_or_else(|error| {
         let cause = format!("cannot use a network namespace: {error}");
         Some(Problem::new("network", Effect::NoGuests, cause))
     })
 }
 
+/// Creates one of each kind of device and rule that guests need, and returns the first failure.
 async fn devices() -> io::Result<Option<Problem>> {
     let links = Links::open()?;
-    let own = std::fs::File::open("/proc/thread-self/ns/net")?;
-    let veth = links.add_veth("near", "far", own.as_fd()).await;
+    let this_namespace = std::fs::File::open("/proc/thread-self/ns/net")?;
+    let veth = links.add_veth("near", "far", this_namespace.as_fd()).await;
     let rules = host_rules("check", &[], &HostPolicy::default());
     let rules = nft::replace(&nft::Standing::default(), &[rules]).map(drop);
     let vxlan = LinkVxlan::new("vxlan", 1)
@@ -86,7 +87,7 @@ async fn devices() -> io::Result<Option<Problem>> {
         .port(OVERLAY_PORT);
     let vxlan = links.handle().link().add(vxlan.build()).execute().await;
     let filter = "nf_tables nft_ct nft_chain_nat nft_masq";
-    let tried = [
+    let attempts = [
         (veth, "a veth pair", "veth", Effect::NoGuests),
         (rules, "nftables rules", filter, Effect::NoGuests),
         (
@@ -102,10 +103,10 @@ async fn devices() -> io::Result<Option<Problem>> {
             Effect::Degraded,
         ),
     ];
-    Ok(tried
+    Ok(attempts
         .into_iter()
-        .find_map(|(result, what, modules, effect)| {
-            let cause = format!("cannot create {what}: {}", result.err()?);
+        .find_map(|(result, object, modules, effect)| {
+            let cause = format!("cannot create {object}: {}", result.err()?);
             Some(module(Problem::new("network", effect, cause), modules))
         }))
 }

@@ -42,6 +42,10 @@ const SECTOR_CODE: [u8; 5] = [0xb0, 0x21, 0xe6, 0xf4, 0xf4];
 const SECTOR_EXIT_CODE: i32 = 67;
 /// The firmware does not accept a smaller disk.
 const SECTOR_DISK_BYTES: usize = 1 << 20;
+/// The firmware boots only a sector that ends with these bytes.
+const BOOT_SIGNATURE: [u8; 2] = [0x55, 0xaa];
+const BOOT_SIGNATURE_AT: usize = 510;
+/// The last line of a child whose probe has succeeded.
 const PASSED: &str = "passed";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,30 +130,30 @@ fn has_virtualization() -> bool {
     })
 }
 
-/// Ignores failures, which earlier releases also cached.
+/// Returns the cached success of this boot. It ignores failures, which earlier releases cached.
 fn recall(memory: &Path, boot_id: &str) -> Option<Answer> {
     let bytes = std::fs::read(memory).ok()?;
     let remembered: Remembered = serde_json::from_slice(&bytes).ok()?;
-    let is_yes = remembered.answer.accelerator == Accelerator::Kvm;
-    (is_yes && remembered.boot_id == boot_id).then_some(remembered.answer)
+    let is_success = remembered.answer.accelerator == Accelerator::Kvm;
+    (is_success && remembered.boot_id == boot_id).then_some(remembered.answer)
 }
 
 async fn probe(agent: &Path, qemu: &Path, device: &Path) -> Answer {
-    let no = |reason: String| Answer {
+    let emulate = |reason: String| Answer {
         accelerator: Accelerator::Tcg,
         reason,
     };
     if !device.exists() {
-        return no(format!("{} does not exist", device.display()));
+        return emulate(format!("{} does not exist", device.display()));
     }
     match probe_by_child(agent).await {
-        Err(error) => return no(format!("the KVM probe could not run: {error}")),
-        Ok(verdict) if verdict != PASSED => return no(verdict),
+        Err(error) => return emulate(format!("the KVM probe could not run: {error}")),
+        Ok(verdict) if verdict != PASSED => return emulate(verdict),
         Ok(_) => {}
     }
     match probe_by_qemu(qemu).await {
-        Err(error) => no(format!("QEMU could not be tried with KVM: {error}")),
-        Ok(false) => no("QEMU does not boot a sector with KVM".to_owned()),
+        Err(error) => emulate(format!("QEMU could not be tried with KVM: {error}")),
+        Ok(false) => emulate("QEMU does not boot a sector with KVM".to_owned()),
         Ok(true) => Answer {
             accelerator: Accelerator::Kvm,
             reason: "KVM ran SSE code, a timed loop and a boot sector".to_owned(),
@@ -206,12 +210,12 @@ pub fn probe_child() -> ExitCode {
         return ExitCode::FAILURE;
     }
     println!("a loop of a million instructions");
-    // A busy host delays single runs.
-    let again = |best: io::Result<Duration>, _| match best? {
+    // A busy host delays single runs, so the fastest of several counts.
+    let retry_if_slow = |best: io::Result<Duration>, _| match best? {
         took if took > SPEED_MAX => Ok(took.min(kvm::run(&SPEED_CODE)?)),
         took => Ok(took),
     };
-    match (1..SPEED_RUNS).fold(kvm::run(&SPEED_CODE), again) {
+    match (1..SPEED_RUNS).fold(kvm::run(&SPEED_CODE), retry_if_slow) {
         Err(error) => println!("KVM does not run a loop: {error}"),
         Ok(took) if took > SPEED_MAX => println!(
             "KVM is emulated: a million instructions took {} ms",
@@ -225,11 +229,12 @@ pub fn probe_child() -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Returns whether QEMU runs a boot sector with KVM, which then exits with a known code.
 async fn probe_by_qemu(qemu: &Path) -> io::Result<bool> {
     use std::os::fd::AsRawFd;
     let mut sector = vec![0; SECTOR_DISK_BYTES];
     sector[..SECTOR_CODE.len()].copy_from_slice(&SECTOR_CODE);
-    sector[510..512].copy_from_slice(&[0x55, 0xaa]);
+    sector[BOOT_SIGNATURE_AT..][..BOOT_SIGNATURE.len()].copy_from_slice(&BOOT_SIGNATURE);
     let disk = rustix::fs::memfd_create("boot-sector", rustix::fs::MemfdFlags::empty())?;
     rustix::io::write(&disk, &sector)?;
     let drive = format!("file=/proc/self/fd/{},format=raw,if=ide", disk.as_raw_fd());

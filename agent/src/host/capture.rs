@@ -43,6 +43,7 @@ pub fn open(device: &str, is_sample: bool) -> io::Result<Socket> {
     if is_sample {
         socket.attach_filter(&[keep(SAMPLE_BYTES)])?;
     } else {
+        // The filter keeps outgoing frames whole. For others it skips to the last instruction.
         let is_sent = SockFilter::new(JUMP_IF_EQUAL, 0, 1, libc::PACKET_OUTGOING.into());
         socket.attach_filter(&[
             SockFilter::new(LOAD, 0, 0, PACKET_TYPE),
@@ -114,11 +115,13 @@ impl Capture {
     /// Ends the capture, and sends these frames and then the waiting ones through the device.
     pub fn replay(&self, first: Vec<Vec<u8>>) -> io::Result<()> {
         let socket = self.0.get_ref();
+        // A filter that keeps nothing ends the capture.
         socket.attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)])?;
         let sent = first
             .into_iter()
             .chain(queued(socket))
             .map(|frame| socket.send(&frame));
+        // Every frame is tried, and the last error is returned.
         sent.filter_map(Result::err).last().map_or(Ok(()), Err)
     }
 

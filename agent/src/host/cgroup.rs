@@ -36,6 +36,10 @@ const REQUIRED_V1: [&str; 3] = ["memory", "cpu", "pids"];
 const REQUIRED_V2: [&str; 4] = ["memory", "cpu", "pids", "io"];
 /// The version 2 tree on a hybrid host, where it enforces no limits.
 const BESIDE: &str = "beside";
+/// Stands for the controller's name in the single tree of version 2.
+const UNIFIED: &str = "";
+const REMOVAL_TRIES_MAX: u32 = 50;
+const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// What one guest may use of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,13 +81,14 @@ impl Cgroups {
         self.layout != Layout::Missing
     }
 
+    /// Returns the controller's name and the mount point of each tree.
     fn trees(&self) -> Vec<(&'static str, &Path)> {
         match &self.layout {
             Layout::PerController(trees) => trees
                 .iter()
                 .map(|(name, path)| (*name, path.as_path()))
                 .collect(),
-            Layout::Unified(path) => vec![("", path)],
+            Layout::Unified(path) => vec![(UNIFIED, path)],
             Layout::Missing => Vec::new(),
         }
     }
@@ -97,7 +102,7 @@ impl Cgroups {
         let trees = self.trees();
         let (_, tree) = trees
             .iter()
-            .find(|(name, _)| matches!(*name, "" | BESIDE))?;
+            .find(|(name, _)| matches!(*name, UNIFIED | BESIDE))?;
         Some(self.directory(tree, instance))
     }
 
@@ -169,14 +174,16 @@ impl Cgroups {
 
     /// Lets the cgroup use only CPU time that nothing else wants, until the next [`Self::boost`].
     pub fn idle(&self, instance: &str) -> io::Result<()> {
+        // This gives the lowest weight of version 2, and the same hundredth in version 1.
         self.weigh(instance, |share| share / CPU_WEIGHT)
     }
 
+    /// Sets the CPU weight to what `weight` makes of the kernel's default.
     fn weigh(&self, instance: &str, weight: impl Fn(u32) -> u32) -> io::Result<()> {
         for (controller, tree) in self.trees() {
             let (file, share) = match controller {
                 "cpu" => ("cpu.shares", CPU_SHARES),
-                "" => ("cpu.weight", CPU_WEIGHT),
+                UNIFIED => ("cpu.weight", CPU_WEIGHT),
                 _ => continue,
             };
             let path = self.directory(tree, instance).join(file);
@@ -218,7 +225,7 @@ impl Cgroups {
     /// memory.
     pub fn memory_kills(&self, instance: &str) -> u64 {
         let (wanted, file) = match &self.layout {
-            Layout::Unified(_) => ("", "memory.events"),
+            Layout::Unified(_) => (UNIFIED, "memory.events"),
             _ => ("memory", "memory.oom_control"),
         };
         let trees = self.trees();
@@ -308,12 +315,12 @@ fn with_descendants(top: PathBuf) -> Vec<PathBuf> {
 
 /// Retries, because the kernel allows the removal only shortly after the last process has exited.
 async fn remove_directory(path: &Path) -> io::Result<()> {
-    for _ in 0..50 {
+    for _ in 0..REMOVAL_TRIES_MAX {
         match std::fs::remove_dir(path) {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(REMOVAL_PAUSE).await;
             }
             Err(error) => return Err(error),
         }
@@ -359,6 +366,7 @@ fn check_without_swap_limit(meminfo: &str) -> io::Result<()> {
     }
 }
 
+/// Returns the files to write in a controller's tree, with their values, in the required order.
 fn settings(controller: &str, limits: &Limits) -> Vec<(&'static str, String)> {
     let quota_us = u64::from(limits.vcpus) * CPU_PERIOD_US + CPU_OVERHEAD_US;
     match controller {
@@ -378,6 +386,7 @@ fn settings(controller: &str, limits: &Limits) -> Vec<(&'static str, String)> {
         ],
         "pids" => vec![("pids.max", limits.tasks.to_string())],
         "cpuacct" | "io" | BESIDE => Vec::new(),
+        // The unified tree has all controllers.
         _ => vec![
             ("memory.max", limits.memory_bytes.to_string()),
             ("memory.swap.max", "0".to_owned()),
@@ -404,8 +413,8 @@ fn parse_layout(mountinfo: &str) -> Layout {
         match (after.next(), after.nth(1)) {
             (Some("cgroup"), Some(options)) => {
                 for controller in CONTROLLERS {
-                    let has = options.split(',').any(|option| option == controller);
-                    if has && !trees.iter().any(|(name, _)| *name == controller) {
+                    let is_mounted_here = options.split(',').any(|option| option == controller);
+                    if is_mounted_here && !trees.iter().any(|(name, _)| *name == controller) {
                         trees.push((controller, PathBuf::from(point)));
                     }
                 }

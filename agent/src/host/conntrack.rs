@@ -21,11 +21,51 @@ const NAT_SOURCE: u16 = 6;
 const TIMEOUT: u16 = 7;
 const NAT_DESTINATION: u16 = 13;
 const NESTED: u16 = 0x8000;
+// These attributes are nested in `ORIGINAL` and `REPLY`.
+const TUPLE_ADDRESSES: u16 = 1;
+const TUPLE_PROTOCOL: u16 = 2;
+const PROTOCOL_NUMBER: u16 = 1;
+const SOURCE: EndAttributes = EndAttributes {
+    ipv4: 1,
+    ipv6: 3,
+    port: 2,
+};
+const DESTINATION: EndAttributes = EndAttributes {
+    ipv4: 2,
+    ipv6: 4,
+    port: 3,
+};
+// These are nested in `PROTOINFO`.
+const PROTOINFO_TCP: u16 = 1;
+const TCP_STATE: u16 = 1;
+const TCP_FLAGS_ORIGINAL: u16 = 4;
+const TCP_FLAGS_REPLY: u16 = 5;
+// These are nested in `NAT_SOURCE` and `NAT_DESTINATION`.
+const NAT_ADDRESS_MIN: u16 = 1;
+const NAT_PORTS: u16 = 3;
+const NAT_PORT_MIN: u16 = 1;
+const NAT_PORT_MAX: u16 = 2;
+/// The two upper bits of an attribute's type are flags.
+const ATTRIBUTE_TYPE_MASK: u16 = 0x3fff;
+/// An attribute starts with its length and its type, of two bytes each.
+const ATTRIBUTE_HEADER_BYTES: usize = 4;
+/// The sizes of `struct nlmsghdr` and of the `struct nfgenmsg` after it.
+const NETLINK_HEADER_BYTES: usize = 16;
+const NETFILTER_HEADER_BYTES: usize = 4;
 /// The flag that turns off window tracking, and its mask. The new host has seen no handshake.
 const BE_LIBERAL: [u8; 2] = [8, 8];
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 
+/// The attribute types of one end of a tuple.
+#[derive(Clone, Copy)]
+struct EndAttributes {
+    ipv4: u16,
+    ipv6: u16,
+    port: u16,
+}
+
+/// An address and a port.
 pub type End = (IpAddr, u16);
 /// A protocol, a source and a destination.
 pub type Tuple = (u8, [End; 2]);
@@ -40,13 +80,14 @@ pub struct Flow {
     tcp_state: Option<u8>,
 }
 
+/// Iterates over the types and values of netlink attributes, which are aligned to four bytes.
 fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let &[a, b, c, d] = bytes.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([a, b]));
-        let value = bytes.get(4..length)?;
+        let value = bytes.get(ATTRIBUTE_HEADER_BYTES..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((u16::from_ne_bytes([c, d]) & 0x3fff, value))
+        Some((u16::from_ne_bytes([c, d]) & ATTRIBUTE_TYPE_MASK, value))
     })
 }
 
@@ -60,7 +101,7 @@ fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
 }
 
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
+    let length = u16::try_from(value.len() + ATTRIBUTE_HEADER_BYTES).unwrap_or(u16::MAX);
     let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
     bytes
@@ -86,23 +127,27 @@ impl Flow {
         }
     }
 
+    /// Returns `None` unless the attributes describe a TCP or UDP flow.
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let end = |direction, which: u16| {
-            let v4 = find(bytes, &[direction, 1, which])
+        let end = |direction, kinds: EndAttributes| {
+            let v4 = find(bytes, &[direction, TUPLE_ADDRESSES, kinds.ipv4])
                 .and_then(|value| <[u8; 4]>::try_from(value).ok());
-            let v6 = || <[u8; 16]>::try_from(find(bytes, &[direction, 1, which + 2])?).ok();
+            let v6 = || {
+                <[u8; 16]>::try_from(find(bytes, &[direction, TUPLE_ADDRESSES, kinds.ipv6])?).ok()
+            };
             let address = v4.map(IpAddr::from).or_else(|| v6().map(IpAddr::from))?;
-            let port = find(bytes, &[direction, 2, which + 1])?.first_chunk()?;
+            let port = find(bytes, &[direction, TUPLE_PROTOCOL, kinds.port])?.first_chunk()?;
             Some((address, u16::from_be_bytes(*port)))
         };
         Some(Self {
-            protocol: *find(bytes, &[ORIGINAL, 2, 1])?
+            protocol: *find(bytes, &[ORIGINAL, TUPLE_PROTOCOL, PROTOCOL_NUMBER])?
                 .first()
                 .filter(|protocol| [TCP, UDP].contains(protocol))?,
-            original: [end(ORIGINAL, 1)?, end(ORIGINAL, 2)?],
-            reply: [end(REPLY, 1)?, end(REPLY, 2)?],
+            original: [end(ORIGINAL, SOURCE)?, end(ORIGINAL, DESTINATION)?],
+            reply: [end(REPLY, SOURCE)?, end(REPLY, DESTINATION)?],
             timeout_s: u32::from_be_bytes(*find(bytes, &[TIMEOUT])?.first_chunk()?),
-            tcp_state: find(bytes, &[PROTOINFO, 1, 1]).and_then(|value| value.first().copied()),
+            tcp_state: find(bytes, &[PROTOINFO, PROTOINFO_TCP, TCP_STATE])
+                .and_then(|value| value.first().copied()),
         })
     }
 
@@ -126,19 +171,26 @@ impl Flow {
         self
     }
 
+    /// Encodes one direction of a flow as the attribute `kind`.
     fn tuple(protocol: u8, kind: u16, ends: [End; 2]) -> Vec<u8> {
         let [(source, source_port), (destination, destination_port)] = ends;
-        let address = |which: u16, address| match address {
-            IpAddr::V4(address) => attribute(which, &address.octets()),
-            IpAddr::V6(address) => attribute(which + 2, &address.octets()),
+        let address = |kinds: EndAttributes, address| match address {
+            IpAddr::V4(address) => attribute(kinds.ipv4, &address.octets()),
+            IpAddr::V6(address) => attribute(kinds.ipv6, &address.octets()),
         };
         let ports = [
-            attribute(1, &[protocol]),
-            attribute(2, &source_port.to_be_bytes()),
-            attribute(3, &destination_port.to_be_bytes()),
+            attribute(PROTOCOL_NUMBER, &[protocol]),
+            attribute(SOURCE.port, &source_port.to_be_bytes()),
+            attribute(DESTINATION.port, &destination_port.to_be_bytes()),
         ];
-        let addresses = [address(1, source), address(2, destination)];
-        nest(kind, &[nest(1, &addresses), nest(2, &ports)])
+        let addresses = [address(SOURCE, source), address(DESTINATION, destination)];
+        nest(
+            kind,
+            &[
+                nest(TUPLE_ADDRESSES, &addresses),
+                nest(TUPLE_PROTOCOL, &ports),
+            ],
+        )
     }
 
     /// The attributes that may also be set on an existing entry.
@@ -147,16 +199,17 @@ impl Flow {
         bytes.extend(attribute(TIMEOUT, &self.timeout_s.to_be_bytes()));
         if let Some(state) = self.tcp_state {
             let tcp = [
-                attribute(1, &[state]),
-                attribute(4, &BE_LIBERAL),
-                attribute(5, &BE_LIBERAL),
+                attribute(TCP_STATE, &[state]),
+                attribute(TCP_FLAGS_ORIGINAL, &BE_LIBERAL),
+                attribute(TCP_FLAGS_REPLY, &BE_LIBERAL),
             ];
-            bytes.extend(nest(PROTOINFO, &[nest(1, &tcp)]));
+            bytes.extend(nest(PROTOINFO, &[nest(PROTOINFO_TCP, &tcp)]));
         }
         bytes
     }
 
-    /// The kernel derives the real reply tuple from the translations. Only IPv4 is translated.
+    /// Encodes the untranslated reply tuple and the NAT of a new entry, from which the kernel
+    /// derives the real reply tuple. Only IPv4 is translated.
     fn translations(&self) -> Vec<u8> {
         let [source, destination] = self.original;
         let mut bytes = Self::tuple(self.protocol, REPLY, [destination, source]);
@@ -165,12 +218,18 @@ impl Flow {
             (NAT_DESTINATION, destination, self.reply[0]),
         ];
         for (kind, before, after) in pairs {
-            if let ((IpAddr::V4(address), port), true) = (after, before != after) {
+            if before != after
+                && let (IpAddr::V4(address), port) = after
+            {
                 // The range of ports has the same minimum and maximum.
-                let ports = [1, 2].map(|bound| attribute(bound, &port.to_be_bytes()));
+                let ports =
+                    [NAT_PORT_MIN, NAT_PORT_MAX].map(|bound| attribute(bound, &port.to_be_bytes()));
                 bytes.extend(nest(
                     kind,
-                    &[attribute(1, &address.octets()), nest(3, &ports)],
+                    &[
+                        attribute(NAT_ADDRESS_MIN, &address.octets()),
+                        nest(NAT_PORTS, &ports),
+                    ],
                 ));
             }
         }
@@ -189,19 +248,20 @@ impl Socket {
         Ok(Self(socket?))
     }
 
-    /// Calls `on_message` with the attributes of every message before the final one.
-    fn ask(
+    /// Sends a request, and calls `on_message` with the attributes of each reply before the last.
+    fn request(
         &self,
         (kind, flags, family): (u16, i32, i32),
         body: &[u8],
         mut on_message: impl FnMut(&[u8]),
     ) -> Result<(), Errno> {
-        let length = body.len() as u32 + 20;
+        let length = (NETLINK_HEADER_BYTES + NETFILTER_HEADER_BYTES + body.len()) as u32;
         let flags = (flags | libc::NLM_F_REQUEST) as u16;
         let head = [
             &length.to_ne_bytes()[..],
             &kind.to_ne_bytes(),
             &flags.to_ne_bytes(),
+            // The sequence number and the port ID are not used.
             &[0; 8],
         ];
         let message = [&head.concat()[..], &[family as u8, 0, 0, 0], body].concat();
@@ -212,12 +272,11 @@ impl Socket {
             let mut rest = &buffer[..count];
             while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
                 let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-                let body = rest.get(16..length).ok_or(Errno::PROTO)?;
+                let message_type = i32::from(u16::from_ne_bytes([e, f]));
+                let body = rest.get(NETLINK_HEADER_BYTES..length).ok_or(Errno::PROTO)?;
+                // The last reply starts with an error code, and others with a `struct nfgenmsg`.
                 let (code, attributes) = body.split_first_chunk().ok_or(Errno::PROTO)?;
-                match (
-                    i32::from(u16::from_ne_bytes([e, f])),
-                    i32::from_ne_bytes(*code),
-                ) {
+                match (message_type, i32::from_ne_bytes(*code)) {
                     (libc::NLMSG_DONE | libc::NLMSG_ERROR, 0) => return Ok(()),
                     (libc::NLMSG_DONE | libc::NLMSG_ERROR, code) => {
                         return Err(Errno::from_raw_os_error(-code));
@@ -246,7 +305,7 @@ pub fn first_opened<T>(candidates: impl IntoIterator<Item = (Tuple, T)>) -> io::
         let request = (GET, libc::NLM_F_ACK, family(ends[0].0));
         let mut original = None;
         // The kernel finds an entry by either of its directions.
-        let answer = socket.ask(
+        let answer = socket.request(
             request,
             &Flow::tuple(protocol, ORIGINAL, ends),
             |attributes| {
@@ -265,7 +324,7 @@ pub fn first_opened<T>(candidates: impl IntoIterator<Item = (Tuple, T)>) -> io::
 pub fn read() -> io::Result<Vec<Flow>> {
     let mut flows = Vec::new();
     let request = (GET, libc::NLM_F_DUMP, libc::AF_UNSPEC);
-    Socket::open()?.ask(request, &[], |attributes| {
+    Socket::open()?.request(request, &[], |attributes| {
         flows.extend(Flow::parse(attributes))
     })?;
     Ok(flows)
@@ -277,7 +336,7 @@ pub fn forget(is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
     for flow in read()?.into_iter().filter(is_stale) {
         let request = (DELETE, libc::NLM_F_ACK, family(flow.original[0].0));
         let tuple = Flow::tuple(flow.protocol, ORIGINAL, flow.original);
-        match socket.ask(request, &tuple, |_| {}) {
+        match socket.request(request, &tuple, |_| {}) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
@@ -290,8 +349,10 @@ pub fn restore(flows: &[Flow]) -> io::Result<usize> {
     let socket = Socket::open()?;
     let put = |flow: &&Flow| {
         let family = family(flow.original[0].0);
-        let send =
-            |flags, body: &[u8]| socket.ask((NEW, flags | libc::NLM_F_ACK, family), body, |_| {});
+        let send = |flags, body: &[u8]| {
+            socket.request((NEW, flags | libc::NLM_F_ACK, family), body, |_| {})
+        };
+        // Try an update first, because only a new entry may have translations.
         match send(0, &flow.common()) {
             Err(Errno::NOENT) => send(
                 libc::NLM_F_CREATE,

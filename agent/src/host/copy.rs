@@ -15,43 +15,45 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Makes `to` equal to `from`. On XFS and Btrfs this is a reflink. Elsewhere holes are preserved
 /// and unchanged data is not written, so a second pass is fast. `is_over` cancels the copy.
 pub fn copy(from: &File, to: &File, is_over: impl Fn() -> bool) -> io::Result<()> {
-    let check = || match is_over() {
+    let check_cancelled = || match is_over() {
         true => Err(io::Error::other("the copy was cancelled")),
         false => Ok(()),
     };
-    check()?;
+    check_cancelled()?;
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
     let length = from.metadata()?.len();
-    let is_first = to.metadata()?.len() == 0;
+    let is_first_pass = to.metadata()?.len() == 0;
     to.set_len(length)?;
-    let mut new = vec![0; CHUNK_BYTES];
-    let mut old = vec![0; CHUNK_BYTES];
-    let next = |kind| match seek(from, kind) {
+    let mut source_chunk = vec![0; CHUNK_BYTES];
+    let mut target_chunk = vec![0; CHUNK_BYTES];
+    // `NXIO` means that there is no more data.
+    let seek_next = |kind| match seek(from, kind) {
         Err(Errno::NXIO) => Ok(length),
         found => found.map(|at| at.min(length)),
     };
     let mut at = 0;
     while at < length {
-        let data = next(SeekFrom::Data(at))?;
-        if data > at && !is_first {
+        let data_start = seek_next(SeekFrom::Data(at))?;
+        if data_start > at && !is_first_pass {
             // This range has become a hole since the previous pass.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            fallocate(to, flags, at, data - at)?;
+            fallocate(to, flags, at, data_start - at)?;
         }
-        at = data;
-        let hole = next(SeekFrom::Hole(at))?;
-        while at < hole {
-            check()?;
-            let wanted = CHUNK_BYTES.min(usize::try_from(hole - at).unwrap_or(CHUNK_BYTES));
-            from.read_exact_at(&mut new[..wanted], at)?;
-            if !is_first {
-                to.read_exact_at(&mut old[..wanted], at)?;
+        at = data_start;
+        let data_end = seek_next(SeekFrom::Hole(at))?;
+        while at < data_end {
+            check_cancelled()?;
+            let wanted = CHUNK_BYTES.min(usize::try_from(data_end - at).unwrap_or(CHUNK_BYTES));
+            from.read_exact_at(&mut source_chunk[..wanted], at)?;
+            if !is_first_pass {
+                to.read_exact_at(&mut target_chunk[..wanted], at)?;
             }
-            let pieces = new[..wanted].chunks(PIECE_BYTES);
-            for (piece, known) in pieces.zip(old.chunks(PIECE_BYTES)) {
-                if piece != &known[..piece.len()] {
+            let pieces = source_chunk[..wanted].chunks(PIECE_BYTES);
+            // In a first pass the target's chunk stays zero, so pieces of zeros remain holes.
+            for (piece, existing) in pieces.zip(target_chunk.chunks(PIECE_BYTES)) {
+                if piece != &existing[..piece.len()] {
                     to.write_all_at(piece, at)?;
                 }
                 at += piece.len() as u64;

@@ -95,6 +95,7 @@ pub fn processor_digest() -> String {
     hex::encode(&Sha256::digest(processor(&cpuinfo))[..8])
 }
 
+/// Converts the first processor's line, such as `cpu MHz : 2400.000`, to kHz.
 fn tsc_khz(cpuinfo: &str) -> Option<u64> {
     let line = cpuinfo.lines().find(|line| line.starts_with("cpu MHz"))?;
     let (_, mhz) = line.split_once(':')?;

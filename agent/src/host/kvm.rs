@@ -19,7 +19,8 @@ pub fn run(code: &[u8]) -> io::Result<Duration> {
     let mut buffer = vec![0_u8; MEMORY_BYTES + PAGE_BYTES];
     let start = buffer.as_ptr().align_offset(PAGE_BYTES);
     let memory = &mut buffer[start..][..MEMORY_BYTES];
-    // One chain of tables that maps the lowest 2 MiB onto themselves.
+    // One chain of tables that maps the lowest 2 MiB onto themselves. The low bits 0x03 mean
+    // present and writable, and 0x80 makes the last entry a page of 2 MiB.
     for (at, entry) in [(0x1000, 0x2003_u64), (0x2000, 0x3003), (0x3000, 0x0083)] {
         memory[at..][..8].copy_from_slice(&entry.to_le_bytes());
     }
@@ -60,6 +61,7 @@ pub fn run(code: &[u8]) -> io::Result<Duration> {
 fn prepare_cpu(kvm: &Kvm, cpu: &VcpuFd) -> io::Result<()> {
     cpu.set_cpuid2(&kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?)?;
     let mut system = cpu.get_sregs()?;
+    // The code segment is flat, readable and executable (type 11), and 64-bit (`l`).
     system.cs = kvm_segment {
         limit: u32::MAX,
         selector: 8,
@@ -70,6 +72,7 @@ fn prepare_cpu(kvm: &Kvm, cpu: &VcpuFd) -> io::Result<()> {
         g: 1,
         ..Default::default()
     };
+    // The data segments are flat too, and writable (type 3).
     let data = kvm_segment {
         selector: 16,
         type_: 3,
@@ -78,6 +81,7 @@ fn prepare_cpu(kvm: &Kvm, cpu: &VcpuFd) -> io::Result<()> {
         ..system.cs
     };
     [system.ds, system.es, system.fs, system.gs, system.ss] = [data; 5];
+    // This is the address of the top page table.
     system.cr3 = 0x1000;
     // PAE, OSFXSR, OSXMMEXCPT.
     system.cr4 = 0x620;
@@ -88,6 +92,7 @@ fn prepare_cpu(kvm: &Kvm, cpu: &VcpuFd) -> io::Result<()> {
     cpu.set_sregs(&system)?;
     Ok(cpu.set_regs(&kvm_regs {
         rip: CODE as u64,
+        // Bit 1 of the flags is always set.
         rflags: 2,
         ..Default::default()
     })?)

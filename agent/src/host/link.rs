@@ -35,6 +35,7 @@ pub struct Device {
 }
 
 impl Device {
+    /// Returns the device as an Ethernet interface, unless it has no MAC.
     pub fn wire(&self) -> Option<Wire> {
         self.mac.filter(|mac| *mac != [0; 6]).map(|mac| Wire {
             index: self.index,
@@ -122,7 +123,7 @@ impl Links {
         }
         let mut addresses = self.handle.address().get().execute();
         while let Some(message) = addresses.try_next().await.map_err(fault)? {
-            let own = message
+            let local = message
                 .attributes
                 .iter()
                 .find_map(|attribute| match attribute {
@@ -134,7 +135,7 @@ impl Links {
                 });
             devices
                 .entry(message.header.index)
-                .and_modify(|device| device.addresses.extend(own));
+                .and_modify(|device| device.addresses.extend(local));
         }
         Ok(devices.into_values().collect())
     }
@@ -201,6 +202,7 @@ impl Links {
         self.set(Self::change(index).up()).await
     }
 
+    /// Sets a link's MAC and MTU.
     pub async fn shape(&self, index: u32, mac: [u8; 6], mtu: u16) -> io::Result<()> {
         let change = Self::change(index).address(mac.to_vec()).mtu(mtu.into());
         self.set(change).await
@@ -240,7 +242,7 @@ impl Links {
             .try_collect()
             .await
             .map_err(fault)?;
-        let mut found = Vec::new();
+        let mut addresses = Vec::new();
         for message in messages {
             let index = message.header.index;
             let length = message.header.prefix_len;
@@ -251,9 +253,9 @@ impl Links {
                     AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
                     _ => None,
                 });
-            found.extend(local.map(|address| (index, address, length)));
+            addresses.extend(local.map(|address| (index, address, length)));
         }
-        Ok(found)
+        Ok(addresses)
     }
 
     /// Routes one address to a link.

@@ -11,6 +11,20 @@ use socket2::{Domain, Socket, Type};
 const ARP: u16 = 0x0806;
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
+/// The sender's MAC and IPv4 address in an Ethernet frame with an ARP message.
+const ARP_SENDER: std::ops::Range<usize> = 22..32;
+const BROADCAST_MAC: [u8; 6] = [0xff; 6];
+/// The Ethernet address of the multicast group `ff02::1`.
+const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+const ICMP_V6: u8 = 58;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const OVERRIDE_FLAG: u8 = 0x20;
+/// The size of an advertisement with one option.
+const ADVERTISEMENT_BYTES: u8 = 32;
+/// The type of the option with the target's MAC, and its length in units of eight bytes.
+const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
+/// Receivers drop neighbour discovery messages with any other hop limit.
+const HOP_LIMIT: u8 = 255;
 /// Each round of probes waits this long.
 const ANSWER_WAIT: Duration = Duration::from_millis(150);
 const ROUNDS: usize = 3;
@@ -39,15 +53,17 @@ impl Wire {
         }
     }
 
+    /// Returns a broadcast frame with an ARP message.
     fn arp(self, operation: u8, from: Ipv4Addr, about: Ipv4Addr) -> Vec<u8> {
+        // The EtherType, the types of Ethernet and IPv4, their address lengths, and the operation.
         let head = [0x08, 0x06, 0, 1, 8, 0, 6, 4, 0, operation];
         [
-            &[0xff; 6][..],
+            &BROADCAST_MAC[..],
             &self.mac,
             &head,
             &self.mac,
             &from.octets(),
-            &[0xff; 6],
+            &BROADCAST_MAC,
             &about.octets(),
         ]
         .concat()
@@ -59,23 +75,29 @@ impl Wire {
             .map(|address| address.octets())
             .concat();
         let mut body = [
-            &[136, 0, 0, 0, 0x20, 0, 0, 0][..],
+            &[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE_FLAG, 0, 0, 0][..],
             &address.octets(),
-            &[2, 1],
+            &TARGET_MAC_OPTION,
             &self.mac,
         ]
         .concat();
-        let sum = checksum(&[&ends[..], &[0, 32, 0, 58], &body].concat());
+        // The checksum also covers both addresses, the length and the protocol.
+        let sum = checksum(&[&ends[..], &[0, ADVERTISEMENT_BYTES, 0, ICMP_V6], &body].concat());
         body[2..4].copy_from_slice(&sum);
-        let head = [0x86, 0xdd, 0x60, 0, 0, 0, 0, 32, 58, 255];
-        [
-            &[0x33, 0x33, 0, 0, 0, 1][..],
-            &self.mac,
-            &head,
-            &ends,
-            &body,
-        ]
-        .concat()
+        // The EtherType of IPv6, and the IPv6 header up to its addresses.
+        let head = [
+            0x86,
+            0xdd,
+            0x60,
+            0,
+            0,
+            0,
+            0,
+            ADVERTISEMENT_BYTES,
+            ICMP_V6,
+            HOP_LIMIT,
+        ];
+        [&ALL_NODES_MAC[..], &self.mac, &head, &ends, &body].concat()
     }
 
     /// Tells the neighbours that these addresses are here now.
@@ -105,7 +127,7 @@ impl Wire {
                 socket.send(&self.arp(ARP_REQUEST, Ipv4Addr::UNSPECIFIED, (*address).into()))?;
             }
             receive(&socket, ANSWER_WAIT, |frame| {
-                if let Some(&[a, b, c, d, e, f, w, x, y, z]) = frame.get(22..32) {
+                if let Some(&[a, b, c, d, e, f, w, x, y, z]) = frame.get(ARP_SENDER) {
                     owners.insert(u32::from_be_bytes([w, x, y, z]), [a, b, c, d, e, f]);
                 }
                 false
@@ -125,6 +147,7 @@ pub fn receive(
     let begun = Instant::now();
     let mut buffer = [0; 128];
     while let Some(left) = wait.checked_sub(begun.elapsed()) {
+        // A timeout of zero would mean no timeout.
         socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
         match socket.read(&mut buffer) {
             Ok(count) if is_last(&buffer[..count]) => return Ok(true),

@@ -65,8 +65,8 @@ pub fn apply(rules: &Value) -> io::Result<()> {
 }
 
 /// Runs a `list` command and returns its entries.
-pub fn query(question: &Value) -> io::Result<Vec<Value>> {
-    let text = run(question)?;
+pub fn query(command: &Value) -> io::Result<Vec<Value>> {
+    let text = run(command)?;
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
@@ -114,6 +114,7 @@ impl Rules {
         }
     }
 
+    /// Returns the fields that identify an object of this table.
     fn named(&self, name: &str) -> serde_json::Map<String, Value> {
         let value = json!({ "family": self.family, "table": self.table, "name": name });
         match value {
@@ -122,8 +123,8 @@ impl Rules {
         }
     }
 
-    fn add(&mut self, kind: &str, thing: serde_json::Map<String, Value>) {
-        self.commands.push(json!({ "add": { kind: thing } }));
+    fn add(&mut self, kind: &str, object: serde_json::Map<String, Value>) {
+        self.commands.push(json!({ "add": { kind: object } }));
     }
 
     /// A chain that others jump to.
@@ -184,9 +185,9 @@ impl Rules {
     }
 
     /// A set whose elements count the packets that match them.
-    pub fn counting_set(&mut self, name: &str, of: &str) {
+    pub fn counting_set(&mut self, name: &str, element_type: &str) {
         let mut set = self.named(name);
-        set.insert("type".into(), json!(of));
+        set.insert("type".into(), json!(element_type));
         set.insert("stmt".into(), json!([{ "counter": null }]));
         self.add("set", set);
     }
@@ -230,8 +231,10 @@ impl Rules {
         const ORDER: [&str; 5] = ["table", "counter", "chain", "set", "map"];
         self.commands.sort_by_key(|command| {
             let added = &command["add"];
-            let is = |kind: &&str| added.get(*kind).is_some() || command["delete"].is_object();
-            ORDER.iter().position(is).unwrap_or(ORDER.len())
+            // The table's deletion sorts with its additions, and the stable sort keeps their order.
+            let has_kind =
+                |kind: &&str| added.get(*kind).is_some() || command["delete"].is_object();
+            ORDER.iter().position(has_kind).unwrap_or(ORDER.len())
         });
     }
 
@@ -252,6 +255,7 @@ impl Rules {
     }
 }
 
+/// Returns the `type` field of a set or a map.
 fn kind(types: &[&str]) -> Value {
     match types {
         [one] => json!(one),

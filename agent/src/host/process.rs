@@ -53,12 +53,12 @@ pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
         host_boot_id: host_boot_id.to_owned(),
         pid,
         start_ticks,
-        resumed: is_continued(pid),
+        resumed: is_resumed(pid),
     })
 }
 
 /// QEMU's arguments show whether it resumed from a boot snapshot.
-fn is_continued(pid: u32) -> bool {
+fn is_resumed(pid: u32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let has = |wanted: &[u8]| {
         arguments
@@ -77,28 +77,28 @@ pub fn is_alive(run: &Run, host_boot_id: &str) -> bool {
 /// Whether a process is in the agent's pid namespace and no nested one. QEMU and a container's
 /// processes are in nested ones.
 pub fn is_outermost(pid: u32) -> bool {
-    numbers_of(pid).split_whitespace().count() <= 1
+    namespace_pids(pid).split_whitespace().count() <= 1
 }
 
 /// Whether a process has pid 1 in its namespace, as a container's init does.
 pub fn is_first(pid: u32) -> bool {
-    numbers_of(pid).split_whitespace().next_back() == Some("1")
+    namespace_pids(pid).split_whitespace().next_back() == Some("1")
 }
 
 /// The process's pid in each of its pid namespaces. Empty if it has exited.
-fn numbers_of(pid: u32) -> String {
+fn namespace_pids(pid: u32) -> String {
     let status = read(pid, "status").unwrap_or_default();
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
     numbers.unwrap_or_default().to_owned()
 }
 
-/// The oldest child that satisfies `is_meant`.
-pub fn child_of(pid: u32, is_meant: impl Fn(u32) -> bool) -> Option<u32> {
+/// Returns the oldest child that satisfies `is_wanted`.
+pub fn child_of(pid: u32, is_wanted: impl Fn(u32) -> bool) -> Option<u32> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     let mut children = children
         .split_whitespace()
         .filter_map(|pid| pid.parse().ok());
-    children.find(|pid| is_meant(*pid))
+    children.find(|pid| is_wanted(*pid))
 }
 
 /// Start time in milliseconds since the host booted. `USER_HZ` is 100 on all supported
@@ -126,6 +126,7 @@ fn start_ticks(pid: u32) -> Option<u64> {
 }
 
 fn parse_start_ticks(stat: &str) -> Option<u64> {
+    // The start time is field 22, and `fields` begins with field 4.
     fields(stat)?.nth(18)?.parse().ok()
 }
 
@@ -135,8 +136,8 @@ fn fields(stat: &str) -> Option<impl Iterator<Item = &str>> {
     let (_, after) = stat.rsplit_once(") ")?;
     let mut fields = after.split(' ');
     // Z and X: exited, but not yet reaped.
-    let lives = !matches!(fields.next()?, "Z" | "X");
-    lives.then_some(fields)
+    let is_alive = !matches!(fields.next()?, "Z" | "X");
+    is_alive.then_some(fields)
 }
 
 /// The parent and session of a live process.
@@ -157,16 +158,17 @@ impl Family {
     fn parse(stat: &str) -> Option<Self> {
         let mut fields = fields(stat)?;
         let parent = fields.next()?.parse().ok()?;
+        // The process group lies between the two.
         let session = fields.nth(1)?.parse().ok()?;
         Some(Self { parent, session })
     }
 }
 
-/// Signals every process whose family satisfies `is_meant`. Returns their number.
-pub fn signal_families(is_meant: impl Fn(Family) -> bool, signal: Signal) -> io::Result<usize> {
-    let is_meant = |pid| Family::read(pid).is_some_and(&is_meant);
-    let mut reached = 0;
-    for pid in pids()?.filter(|pid| is_meant(*pid)) {
+/// Signals every process whose family satisfies `is_wanted`. Returns their number.
+pub fn signal_families(is_wanted: impl Fn(Family) -> bool, signal: Signal) -> io::Result<usize> {
+    let is_target = |pid| Family::read(pid).is_some_and(&is_wanted);
+    let mut signalled = 0;
+    for pid in pids()?.filter(|pid| is_target(*pid)) {
         let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
             continue;
         };
@@ -174,9 +176,9 @@ pub fn signal_families(is_meant: impl Fn(Family) -> bool, signal: Signal) -> io:
             continue;
         };
         // Check again: the pid may have been reused before the pidfd was opened.
-        reached += usize::from(is_meant(pid) && pidfd_send_signal(&process, signal).is_ok());
+        signalled += usize::from(is_target(pid) && pidfd_send_signal(&process, signal).is_ok());
     }
-    Ok(reached)
+    Ok(signalled)
 }
 
 /// All pids in `/proc`. Their processes may have exited by now.

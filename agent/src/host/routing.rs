@@ -88,6 +88,7 @@ impl Route {
         }
     }
 
+    /// Parses a route. `any` is the unspecified address of its family.
     fn read(message: &RouteMessage, any: IpAddr) -> Self {
         let header = &message.header;
         let mut route = Self::unreachable(0, IpPrefix::around(any, 0));
@@ -183,12 +184,14 @@ impl Rule {
         attributes
             .extend((self.from.length() > 0).then_some(RuleAttribute::Source(self.from.address())));
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
+        // The main table's routes count here only if their prefix is longer than 29 bits.
         attributes.extend(is_main.then_some(RuleAttribute::SuppressPrefixLen(29)));
         message
     }
 }
 
 impl Routing {
+    /// Returns the installed routes and rules that carry Nube's protocol number.
     async fn read(links: &Links) -> Result<Self, rtnetlink::Error> {
         let mut installed = Self::default();
         for (any, version) in ANY.into_iter().zip([IpVersion::V4, IpVersion::V6]) {

@@ -6,22 +6,27 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-/// A process that was asked to close a file needs a short time to do so.
-const TRIES_MAX: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+/// How often `for_reading` checks for writers, and the pause between checks. A process that was
+/// asked to close a file needs a short time to do so.
+const WRITER_CHECKS_MAX: u32 = 100;
+const WRITER_CHECK_PAUSE: Duration = Duration::from_millis(20);
 /// From `fcntl.h`; the crate `libc` does not have it.
 const F_SETSIG: libc::c_int = 10;
 
-/// Closes the file and reopens it read-only, once it has no writers. A file without a name then
-/// cannot be opened for writing again.
+/// Exchanges a writable file for a read-only descriptor of it, and waits until no process has it
+/// open for writing. For a file without a name, the contents are then final, so the caller can
+/// verify them. Fails if a writer is left after two seconds.
 pub async fn for_reading(file: File) -> io::Result<File> {
-    let reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    // A duplicated descriptor would still count as a writer. Opening the link in `/proc` gives an
+    // independent one, even for a file without a name.
+    let read_only = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    // The caller's descriptor is a writer too.
     drop(file);
-    for _ in 0..TRIES_MAX {
-        if has_no_writer(&reader)? {
-            return Ok(reader);
+    for _ in 0..WRITER_CHECKS_MAX {
+        if has_no_writer(&read_only)? {
+            return Ok(read_only);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(WRITER_CHECK_PAUSE).await;
     }
     Err(io::Error::other("another process still writes the file"))
 }
@@ -37,19 +42,20 @@ pub fn is_open_once(file: BorrowedFd<'_>) -> io::Result<bool> {
     can_lease(file, libc::F_WRLCK)
 }
 
+/// Returns whether the kernel grants a lease of this kind. A granted lease is released at once.
 fn can_lease(file: BorrowedFd<'_>, kind: libc::c_int) -> io::Result<bool> {
-    let set = |what: libc::c_int, value: libc::c_int| {
+    let fcntl = |command: libc::c_int, argument: libc::c_int| {
         // SAFETY: a system call on a descriptor that is open, with plain numbers.
-        match unsafe { libc::fcntl(file.as_raw_fd(), what, value) } {
+        match unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } {
             -1 => Err(io::Error::last_os_error()),
             _ => Ok(()),
         }
     };
     // If another process opens the file meanwhile, the kernel sends a signal. The default SIGIO
     // would kill this process, while SIGURG is ignored.
-    set(F_SETSIG, libc::SIGURG)?;
-    match set(libc::F_SETLEASE, kind) {
-        Ok(()) => set(libc::F_SETLEASE, libc::F_UNLCK).map(|()| true),
+    fcntl(F_SETSIG, libc::SIGURG)?;
+    match fcntl(libc::F_SETLEASE, kind) {
+        Ok(()) => fcntl(libc::F_SETLEASE, libc::F_UNLCK).map(|()| true),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
         Err(error) => Err(error),
     }

@@ -12,6 +12,8 @@ use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
 const PIECE_BYTES: usize = 256 << 10;
+/// A piece loses its trailing zeros in blocks of this size.
+const BLOCK_BYTES: usize = 4096;
 
 /// Calls `on_piece` with the offset and bytes of every aligned piece that is not all zeros.
 pub fn pieces(
@@ -29,6 +31,7 @@ pub fn pieces(
         if is_over() {
             return Err(io::Error::other("the copy was cancelled"));
         }
+        // Skip a hole, to the start of the piece that has the next data.
         at = match seek(file, SeekFrom::Data(at)) {
             Err(Errno::NXIO) => break,
             data => data? / step * step,
@@ -44,7 +47,7 @@ pub fn pieces(
     Ok(())
 }
 
-/// `sent` gets the size of each piece.
+/// Writes the file as a stream. `sent` gets the size of each piece.
 pub fn pack(
     file: &File,
     to: &mut impl Write,
@@ -54,10 +57,11 @@ pub fn pack(
     to.write_all(&file.metadata()?.len().to_be_bytes())?;
     let mut write = |at: u64, bytes: &[u8]| {
         // Small files leave most of their piece empty.
-        let zeros = bytes
-            .rchunks(4096)
-            .take_while(|block| **block == [0; 4096][..block.len()]);
-        let bytes = &bytes[..bytes.len() - zeros.map(<[u8]>::len).sum::<usize>()];
+        let trailing_zero_blocks = bytes
+            .rchunks(BLOCK_BYTES)
+            .take_while(|block| **block == [0; BLOCK_BYTES][..block.len()]);
+        let zero_bytes: usize = trailing_zero_blocks.map(<[u8]>::len).sum();
+        let bytes = &bytes[..bytes.len() - zero_bytes];
         to.write_all(&[at.to_be_bytes(), (bytes.len() as u64).to_be_bytes()].concat())?;
         sent(bytes.len() as u64);
         to.write_all(bytes)
@@ -74,34 +78,33 @@ pub fn unpack(
     bytes_max: u64,
     is_over: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let number = |from: &mut dyn Read| {
+    let read_number = |from: &mut dyn Read| {
         let mut bytes = [0; 8];
         from.read_exact(&mut bytes)
             .map(|()| u64::from_be_bytes(bytes))
     };
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the disk's data is malformed");
-    let length = Some(number(from)?)
-        .filter(|length| *length <= bytes_max)
-        .ok_or_else(invalid)?;
+    let length = read_number(from)?;
+    if length > bytes_max {
+        return Err(invalid());
+    }
     if file.metadata()?.len() < length {
         file.set_len(length)?;
     }
     let mut buffer = vec![0; PIECE_BYTES];
     while !is_over() {
-        let at = number(from)?;
-        let count = number(from)?;
+        let at = read_number(from)?;
+        let count = read_number(from)?;
         let piece = usize::try_from(count)
             .ok()
             .and_then(|count| buffer.get_mut(..count));
-        match piece
-            .filter(|_| at.saturating_add(count) <= length)
-            .ok_or_else(invalid)?
-        {
-            [] => return Ok(()),
-            piece => from
-                .read_exact(piece)
-                .and_then(|()| file.write_all_at(piece, at))?,
+        let is_inside_file = at.saturating_add(count) <= length;
+        let piece = piece.filter(|_| is_inside_file).ok_or_else(invalid)?;
+        if piece.is_empty() {
+            return Ok(());
         }
+        from.read_exact(piece)?;
+        file.write_all_at(piece, at)?;
     }
     Err(io::Error::other("the copy was cancelled"))
 }

@@ -42,6 +42,7 @@ pub fn open_queues(name: &str, queues: u32) -> io::Result<Vec<OwnedFd>> {
 }
 
 fn open_with(name: &str, flags: u16) -> io::Result<OwnedFd> {
+    // The name's field has 16 bytes, and must end with a zero.
     if name.is_empty() || name.len() > 15 {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
@@ -111,7 +112,7 @@ pub fn pass_on(queue: &OwnedFd) -> io::Result<OwnedFd> {
     // SAFETY: reads one `struct ifreq`.
     if unsafe { libc::ioctl(queue.as_raw_fd(), TUNSETQUEUE, &raw const request) } < 0 {
         let error = io::Error::last_os_error();
-        // Otherwise it was enabled.
+        // `EINVAL` means that the queue is enabled already.
         if error.raw_os_error() != Some(libc::EINVAL) {
             return Err(error);
         }
@@ -126,10 +127,9 @@ pub fn borrow(pid: u32, pidfd: std::os::fd::BorrowedFd<'_>) -> io::Result<Vec<Ow
         |path| std::fs::read_link(path).is_ok_and(|target| target.as_os_str() == "/dev/net/tun");
     for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
         let entry = entry?;
-        if let (true, Ok(number)) = (
-            is_tap(entry.path()),
-            entry.file_name().to_string_lossy().parse(),
-        ) {
+        if is_tap(entry.path())
+            && let Ok(number) = entry.file_name().to_string_lossy().parse()
+        {
             queues.insert(
                 number,
                 pidfd_getfd(pidfd, number, PidfdGetfdFlags::empty())?,

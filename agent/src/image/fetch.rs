@@ -20,11 +20,11 @@ const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl<S: BlobSource> Cache<S> {
-    /// The caller holds the file's lock.
+    /// Downloads a file, and resumes after interruptions. The caller holds the file's lock.
     pub(super) async fn fetch(&self, wanted: &Wanted<'_>) -> Result<(), Error> {
         let part = self.part(wanted.sha256);
         self.allocate(wanted.sha256, wanted.size_bytes)?;
-        let mut last = String::new();
+        let mut last_cause = String::new();
         let mut attempt = 0;
         let mut length = 0;
         while attempt < ATTEMPTS_MAX {
@@ -33,20 +33,21 @@ impl<S: BlobSource> Cache<S> {
             }
             match self.continue_part(wanted, &part).await {
                 Ok(digest) => return self.admit(wanted, &part, &digest),
-                Err(Broken::Source(cause)) => last = cause,
+                Err(Broken::Source(cause)) => last_cause = cause,
                 Err(Broken::Host(error)) => return Err(error.into()),
                 Err(Broken::TooLong) => {
                     fs::remove_file(&part)?;
                     return Err(corrupt(wanted, "the download exceeds the expected size"));
                 }
             }
-            tracing::warn!(sha256 = wanted.sha256, cause = %last, "image fetch broke off");
+            tracing::warn!(sha256 = wanted.sha256, cause = %last_cause, "image fetch broke off");
             let before = std::mem::replace(&mut length, fs::metadata(&part)?.len());
+            // An attempt that has made progress restarts the count.
             attempt = if length > before { 1 } else { attempt + 1 };
         }
         Err(Error::Source {
             sha256: wanted.sha256.to_owned(),
-            cause: last,
+            cause: last_cause,
         })
     }
 

@@ -29,6 +29,8 @@ const MIB_MAX: u64 = 64 * 1024 * 1024;
 
 /// An ed25519 key in OpenSSH's format has 400 bytes.
 const HOST_KEY_BYTES_MAX: usize = 4_096;
+/// Every IPv4 host must accept packets of this size.
+const MTU_MIN: u16 = 576;
 
 /// Fails only if the instance's id is invalid.
 pub fn desired_instance(mut desired: v1::DesiredInstance) -> Result<DesiredInstance, String> {
@@ -105,14 +107,14 @@ fn check_limits(spec: &InstanceSpec) -> Result<(), String> {
             "user data is longer than {USER_DATA_BYTES_MAX} bytes"
         ));
     }
-    let one_line = |key: &String| !key.chars().any(char::is_control);
+    let is_one_line = |key: &String| !key.chars().any(char::is_control);
     let keys = &spec.authorized_keys;
-    if keys.len() > SSH_KEYS_PER_INSTANCE_MAX || !keys.iter().all(one_line) {
+    if keys.len() > SSH_KEYS_PER_INSTANCE_MAX || !keys.iter().all(is_one_line) {
         return Err("SSH keys are too many or not one line each".to_owned());
     }
     let host_key = &spec.ssh_host_private_key;
-    let key_text = |byte: u8| byte == b'\n' || (b' '..=b'~').contains(&byte);
-    if host_key.len() > HOST_KEY_BYTES_MAX || !host_key.bytes().all(key_text) {
+    let is_key_text = |byte: u8| byte == b'\n' || (b' '..=b'~').contains(&byte);
+    if host_key.len() > HOST_KEY_BYTES_MAX || !host_key.bytes().all(is_key_text) {
         return Err("the host key is too long or not ASCII text".to_owned());
     }
     Ok(())
@@ -131,13 +133,14 @@ fn guest(
         password: spec.password,
         disk_generation: spec.disk_generation,
     });
-    let key = hardware
+    let tpm_key = hardware
         .devices
         .tpm
         .is_on()
         .then(|| spec.tpm_key[..].try_into());
-    let key = key.transpose().map_err(|_| "the TPM has no key")?;
+    let tpm_key = tpm_key.transpose().map_err(|_| "the TPM has no key")?;
     let image_wire = spec.image.ok_or("no image was named")?;
+    // Windows always reads a config drive, whatever its image names.
     let datasource = windows
         .as_ref()
         .map_or(image_wire.datasource(), |_| Datasource::ConfigDrive);
@@ -175,7 +178,7 @@ fn guest(
             .filter(|limits| *limits != (0, 0)),
         without_nesting: spec.without_nesting,
         media: None,
-        tpm: key.map(|key| Tpm {
+        tpm: tpm_key.map(|key| Tpm {
             key,
             state: spec.tpm_state.to_vec(),
         }),
@@ -221,6 +224,7 @@ pub fn image(mut image: Image, base_format: i32) -> Result<ImageSpec, String> {
         .take()
         .map(|layer| blob("layer", Some(layer)))
         .transpose()?;
+    // With a layer, the disk is the base below it, whose format comes separately.
     let format = if layer.is_some() {
         base_format
     } else {
@@ -312,7 +316,7 @@ fn port(port: Port) -> Result<PortSpec, String> {
         mac: mac(&port.mac_address).ok_or("the port's MAC is not six hexadecimal bytes")?,
         mtu: u16::try_from(port.mtu)
             .ok()
-            .filter(|mtu| *mtu >= 576)
+            .filter(|mtu| *mtu >= MTU_MIN)
             .ok_or("the port's MTU is out of range")?,
         address_v6: (!port.ipv6_address.is_empty())
             .then(|| port.ipv6_address.parse())

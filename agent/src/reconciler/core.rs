@@ -65,7 +65,7 @@ enum Turn {
     /// Nothing more to do now.
     Rest,
     /// Wait for a record to be written.
-    Capture,
+    AwaitRecord,
 }
 
 impl Core {
@@ -127,7 +127,7 @@ impl Core {
         match input {
             Input::Started => {
                 self.pin_images();
-                self.settle_those(self.slots.keys().copied().collect());
+                self.settle_all(self.slots.keys().copied().collect());
             }
             Input::Desired {
                 desired_list,
@@ -159,22 +159,19 @@ impl Core {
             Input::Recorded { instance, durable } => self.recorded(instance, durable),
             Input::Wake => self.wake(),
         }
+        // Wake for the earliest timer of an instance, or when the lease ends if that affects any.
         let index = self.slots.index();
         let deadline_ms = self
             .terms
             .ends_at_ms(now_ms)
             .filter(|_| !index.fenceable.is_empty());
-        let next = index
-            .wakes
-            .first()
-            .map(|(at_ms, _)| *at_ms)
-            .into_iter()
-            .chain(deadline_ms)
-            .min();
-        self.outputs.extend(next.map(Output::WakeAt));
+        let timer_ms = index.wakes.first().map(|(at_ms, _)| *at_ms);
+        let wake_at_ms = timer_ms.into_iter().chain(deadline_ms).min();
+        self.outputs.extend(wake_at_ms.map(Output::WakeAt));
         std::mem::take(&mut self.outputs)
     }
 
+    /// Applies the leader's list, and plans again for each instance that it affects.
     fn desired(
         &mut self,
         desired_list: Vec<DesiredInstance>,
@@ -184,14 +181,15 @@ impl Core {
         let permit = self.terms.permit(self.now_ms);
         self.listed = true;
         self.terms.listed(fence_epoch);
-        let mut named: BTreeSet<_> = desired_list
+        let mut affected: BTreeSet<_> = desired_list
             .iter()
             .map(|desired| desired.instance)
             .collect();
+        // A complete list unlists every instance that it lacks.
         let others = || {
             self.slots
                 .keys()
-                .filter(|id| !named.contains(id))
+                .filter(|id| !affected.contains(id))
                 .copied()
                 .collect()
         };
@@ -211,13 +209,13 @@ impl Core {
         for id in unlisted {
             if let Some(slot) = self.slots.get_mut(&id) {
                 slot.desired = None;
-                named.insert(id);
+                affected.insert(id);
             }
         }
-        named.extend(self.departures.release());
+        affected.extend(self.departures.release());
         self.pin_images();
         self.prolong();
-        self.settle_those(named);
+        self.settle_all(affected);
         self.follow_lease(permit);
         self.show_unknown();
     }
@@ -257,9 +255,11 @@ impl Core {
         self.settle(id);
     }
 
+    /// Plans again for the instances whose timer is due, and for those that an expired lease
+    /// affects.
     fn wake(&mut self) {
         let now_ms = self.now_ms;
-        let over = self.terms.is_over(now_ms);
+        let is_lease_over = self.terms.is_over(now_ms);
         let index = self.slots.index();
         let due = index
             .wakes
@@ -267,20 +267,27 @@ impl Core {
             .take_while(|(at_ms, _)| *at_ms <= now_ms)
             .map(|(_, id)| *id);
         let ids = due
-            .chain(index.fenceable.iter().copied().take_while(|_| over))
+            .chain(
+                index
+                    .fenceable
+                    .iter()
+                    .copied()
+                    .take_while(|_| is_lease_over),
+            )
             .collect();
-        self.settle_those(ids);
+        self.settle_all(ids);
     }
 
-    /// A renewal in time changes nothing for the leased guests.
+    /// Plans again for the leased instances, unless they could start before and still can.
     fn follow_lease(&mut self, before: LeasePermit) {
-        if [before, self.terms.permit(self.now_ms)] != [LeasePermit::Start; 2] {
+        let after = self.terms.permit(self.now_ms);
+        if before != LeasePermit::Start || after != LeasePermit::Start {
             let leased = self.slots.index().leased.clone();
-            self.settle_those(leased);
+            self.settle_all(leased);
         }
     }
 
-    fn settle_those(&mut self, ids: BTreeSet<InstanceId>) {
+    fn settle_all(&mut self, ids: BTreeSet<InstanceId>) {
         ids.into_iter().for_each(|id| self.settle(id));
     }
 
@@ -307,7 +314,7 @@ impl Core {
         loop {
             match self.take_step(id) {
                 Turn::Again => {}
-                Turn::Capture => return,
+                Turn::AwaitRecord => return,
                 Turn::Rest => return self.show(id),
             }
         }
@@ -324,7 +331,7 @@ impl Core {
         slot.wake_at_ms = None;
         if slot.writing.is_some() {
             slot.changed_since = true;
-            return Turn::Capture;
+            return Turn::AwaitRecord;
         }
         let mut planned = plan(slot.desired.as_ref(), &slot.machine, permit, now_ms);
         if !listed && planned.action != Some(Action::Fence) {
@@ -344,7 +351,7 @@ impl Core {
                 next: Next::Drop,
             });
             self.outputs.push(Output::Forget(id));
-            return Turn::Capture;
+            return Turn::AwaitRecord;
         }
         let desired = match (&slot.desired, &action) {
             (_, Action::Fence) => slot.nobodys_desired(),
@@ -381,7 +388,7 @@ impl Core {
             None => Output::Forget(id),
         });
         slot.writing = Some(Writing { record, next });
-        Turn::Capture
+        Turn::AwaitRecord
     }
 
     fn recorded(&mut self, id: InstanceId, durable: bool) {
@@ -402,7 +409,7 @@ impl Core {
             Turn::Again => self.settle(id),
             Turn::Rest if changed => self.settle(id),
             Turn::Rest => self.show(id),
-            Turn::Capture => {}
+            Turn::AwaitRecord => {}
         }
     }
 

@@ -33,7 +33,7 @@ const RETRY_MS_FIRST: u64 = 1_000;
 /// Longest pause: a stuck delete is tried at least this often.
 const RETRY_MS_MAX: u64 = 30_000;
 
-/// SleepSettings desired states: a newer placement beats every generation of an older one.
+/// Orders desired states: a newer placement beats every generation of an older one.
 #[derive(
     Debug,
     Clone,
@@ -295,6 +295,7 @@ impl LocalInstance {
 
 /// The pause after the n-th failure in a row.
 pub fn retry_ms(failures: u32) -> u64 {
+    // The limit on the shift only prevents an overflow.
     let doubled = RETRY_MS_FIRST << failures.saturating_sub(1).min(16);
     doubled.min(RETRY_MS_MAX)
 }

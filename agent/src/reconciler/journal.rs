@@ -130,11 +130,11 @@ impl Journal {
     }
 
     /// Notes which cluster this host belongs to. A restored cluster is a new one, and counts on
-    /// from its backup, so the numbers of the previous cluster's orders are dropped.
+    /// from its backup, so the records lose the previous cluster's generations and reboot counts.
     pub fn join(self, cluster: &str) -> Result<Self, Error> {
         let path = self.dir.join("cluster");
         match fs::read_to_string(&path) {
-            Ok(known) if known == cluster => return Ok(self),
+            Ok(previous) if previous == cluster => return Ok(self),
             Ok(_) => {
                 for record in self.load()?.into_values() {
                     self.write(&record.unnumbered())?;
@@ -179,6 +179,7 @@ impl Journal {
         self.replace(&self.dir.join("controllers"), text.as_bytes())
     }
 
+    /// Reads a file that holds one number. A missing file counts as 0.
     fn number(&self, name: &str) -> Result<u64, Error> {
         let path = self.dir.join(name);
         match fs::read_to_string(&path) {

@@ -89,6 +89,7 @@ impl Plan {
     }
 }
 
+/// Returns the next action by the rules above. `desired` is `None` for an unlisted instance.
 pub fn plan(
     desired: Option<&DesiredInstance>,
     machine: &LocalInstance,
@@ -241,6 +242,7 @@ fn stop(desired: &DesiredInstance, machine: &LocalInstance) -> Plan {
     })
 }
 
+/// Plans the power cut that ends a shutdown's grace period.
 fn go_on_stopping(
     cut_at_ms: u64,
     desired: &DesiredInstance,
@@ -254,6 +256,7 @@ fn go_on_stopping(
     Plan::verb_at(Verb::PowerCut, at_ms, now_ms)
 }
 
+/// Returns whether a stopped instance that should run may boot, given how it stopped.
 fn wants_boot(ending: Ending, desired: &DesiredInstance, machine: &LocalInstance) -> bool {
     match ending {
         Ending::Asked => true,

@@ -41,14 +41,14 @@ pub enum Change {
 impl View {
     pub fn apply(&mut self, change: Change) {
         match change {
-            Change::Instance(id, seen) => drop(self.instances.insert(id, *seen)),
+            Change::Instance(id, observed) => drop(self.instances.insert(id, *observed)),
             Change::Gone(id) => drop(self.instances.remove(&id)),
             Change::Unknown(unknown) => self.unknown = unknown,
         }
     }
 }
 
-/// SleepSettings and repeats reports.
+/// Orders and repeats reports.
 #[derive(Debug)]
 pub struct Outbox {
     agent_epoch: u64,
@@ -100,7 +100,9 @@ impl Outbox {
         if full {
             self.acked = View::default();
         }
+        // Report what differs from the acknowledged view. Changes beyond the limit are left out of
         let mut instances = Vec::new();
+        // `told`, so that they still differ at the next report.
         let mut told = view.clone();
         for item in self.acked.instances.diff(&view.instances) {
             let is_left_out = !full && instances.len() == INSTANCES_PER_REPORT_MAX;
@@ -108,9 +110,10 @@ impl Outbox {
                 DiffItem::Add(id, _) | DiffItem::Update { new: (id, _), .. } if is_left_out => {
                     told.instances.remove(id);
                 }
-                DiffItem::Add(_, seen) | DiffItem::Update { new: (_, seen), .. } => {
-                    instances.push(seen.clone())
-                }
+                DiffItem::Add(_, observed)
+                | DiffItem::Update {
+                    new: (_, observed), ..
+                } => instances.push(observed.clone()),
                 DiffItem::Remove(..) => {}
             }
         }
@@ -138,10 +141,10 @@ impl Outbox {
     /// Records that the leader committed a report. Returns the instances that the report marked
     /// `found_dead`.
     pub fn acked(&mut self, agent_epoch: u64, sequence: u64) -> Vec<InstanceId> {
-        let fits = |under_way: &mut UnderWay| {
+        let is_acknowledged = |under_way: &mut UnderWay| {
             agent_epoch == self.agent_epoch && sequence == under_way.report.sequence
         };
-        let Some(under_way) = self.under_way.take_if(fits) else {
+        let Some(under_way) = self.under_way.take_if(is_acknowledged) else {
             return Vec::new();
         };
         self.full_due &= !under_way.report.full;
@@ -194,7 +197,7 @@ fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
     use InstanceStage as Stage;
     use InstanceState as State;
     let is_being_cut = machine.busy.is_some_and(|busy| busy.verb == Verb::PowerCut);
-    let pair = match &machine.phase {
+    let state_and_stage = match &machine.phase {
         Phase::Absent => (State::Pending, Stage::Unspecified),
         Phase::Fetching | Phase::Fetched => (State::Starting, Stage::Image),
         Phase::Preparing | Phase::Prepared { fresh: false } => (State::Starting, Stage::Prepare),
@@ -219,17 +222,15 @@ fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
     // A rebooting instance stays running and is billed throughout. The new run id marks the boot.
     if machine.rebooting && !matches!(machine.phase, Phase::Failed(_)) {
         // A reboot into another type bills the old guest only while it is reported to execute.
-        let executes = pair == (State::Stopping, Stage::Running);
-        return (
-            State::Running,
-            if executes {
-                Stage::Running
-            } else {
-                Stage::Boot
-            },
-        );
+        let executes = state_and_stage == (State::Stopping, Stage::Running);
+        let stage = if executes {
+            Stage::Running
+        } else {
+            Stage::Boot
+        };
+        return (State::Running, stage);
     }
-    pair
+    state_and_stage
 }
 
 fn stage_of(failure: &Failure) -> InstanceStage {

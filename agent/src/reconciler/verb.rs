@@ -54,9 +54,9 @@ pub async fn run<D: Driver, I: Images>(
     desired: DesiredInstance,
     unwanted: CancellationToken,
 ) -> Done {
-    let word = label(verb);
+    let name = label(verb);
     let instance = desired.instance;
-    let span = tracing::info_span!("verb", verb = word, %instance, result = tracing::field::Empty);
+    let span = tracing::info_span!("verb", verb = name, %instance, result = tracing::field::Empty);
     let begun = Instant::now();
     nube_failpoint::reach("verb-begin");
     let done = perform_in_lane(driver, images, lanes, verb, desired, unwanted);
@@ -67,11 +67,12 @@ pub async fn run<D: Driver, I: Images>(
         _ => "done",
     };
     span.record("result", result);
-    metrics::events().verb(word, result, begun.elapsed());
+    metrics::events().verb(name, result, begun.elapsed());
     done
 }
 
-/// Never panics: a driver's bug fails one step of one instance.
+/// Waits for a permit, and performs the verb within its deadline. It never panics: a driver's bug
+/// fails one step of one instance.
 async fn perform_in_lane<D: Driver, I: Images>(
     driver: Arc<D>,
     images: Arc<I>,
@@ -84,7 +85,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
         Desire::Running(spec) => spec.project,
         _ => None,
     };
-    let _place = match verb {
+    let _permits = match verb {
         Verb::Fetch => (None, None),
         Verb::Prepare | Verb::Start => {
             match unwanted
@@ -111,7 +112,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
         }
     };
     let work = AssertUnwindSafe(work).catch_unwind();
-    let done = match tokio::time::timeout(deadline(verb), work).await {
+    let failure = match tokio::time::timeout(deadline(verb), work).await {
         Ok(Ok(Ok(done))) => return done,
         Ok(Ok(Err(reason))) => reason,
         Ok(Err(_panic)) => "the agent has a bug: this step panicked".to_owned(),
@@ -122,12 +123,12 @@ async fn perform_in_lane<D: Driver, I: Images>(
     };
     if verb == Verb::Start {
         // A half-started process must not survive a start that is reported as failed.
-        let cut = within(deadline(Verb::PowerCut), driver.power_cut(desired.instance)).await;
+        let cut = cut_within(deadline(Verb::PowerCut), driver.power_cut(desired.instance)).await;
         if let Err(reason) = cut {
-            return Done::Failed(format!("{done}; then {reason}"));
+            return Done::Failed(format!("{failure}; then {reason}"));
         }
     }
-    Done::Failed(done)
+    Done::Failed(failure)
 }
 
 async fn perform<D: Driver, I: Images>(
@@ -168,7 +169,8 @@ async fn perform<D: Driver, I: Images>(
     Ok(Done::Ok)
 }
 
-async fn within(
+/// Awaits a power cut. An instance that is absent counts as cut.
+async fn cut_within(
     deadline: Duration,
     work: impl Future<Output = Result<(), DriverError>>,
 ) -> Result<(), String> {

@@ -16,27 +16,28 @@ impl Child {
     /// The forking thread also waits for the child, because `PR_SET_PDEATHSIG` fires when that
     /// thread exits, not the process. `nice` is added to the agent's own.
     pub fn start(launch: Launch, nice: i32, work: &'static str) -> io::Result<Self> {
-        let (command, open) = spawn::as_child(launch)?;
-        let (tell, told) = mpsc::sync_channel(1);
+        let (command, descriptors) = spawn::as_child(launch)?;
+        let (report_start, start_result) = mpsc::sync_channel(1);
         let (end, ended) = mpsc::channel();
         std::thread::Builder::new()
             .name(work.to_owned())
             .spawn(move || {
-                // The other end of its control channel is the child's alone after this.
+                // After the fork, the child alone must hold the other end of its control channel.
                 let started = fork(command, nice);
-                drop(open);
+                drop(descriptors);
                 let (mut child, answer) = match started {
                     Ok(child) => (Some(child), Ok(())),
                     Err(error) => (None, Err(error)),
                 };
-                let _ = tell.send(answer);
+                let _ = report_start.send(answer);
                 if let Some(child) = &mut child {
+                    // Nothing is ever sent: this returns when the `Child` is dropped.
                     let _ = ended.recv();
                     let _ = child.kill();
                     let _ = child.wait();
                 }
             })?;
-        told.recv().map_err(io::Error::other)??;
+        start_result.recv().map_err(io::Error::other)??;
         Ok(Self(Some(end)))
     }
 }

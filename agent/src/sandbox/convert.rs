@@ -107,6 +107,7 @@ impl Conversion {
         let ended = self.execute(uid).await;
         self.host.cgroups.remove(CGROUP).await?;
         ended?;
+        // The converter leaves either an error or an image in its directory.
         match (self.read(IMAGE), self.read(ERROR)) {
             (_, Ok(why)) => Err(io::Error::other(String::from_utf8_lossy(&why))),
             (Ok(image), _) => Ok((image, self.open(DISK)?)),
@@ -116,6 +117,7 @@ impl Conversion {
         }
     }
 
+    /// Runs the converter until it exits, the disk gets too full, or the time is up.
     async fn execute(&self, uid: u32) -> io::Result<()> {
         // Only the jail's processes hold the other end, so it closes when they are gone.
         let (ours, theirs) = UnixStream::pair()?;
@@ -144,6 +146,7 @@ impl Conversion {
         Ok(())
     }
 
+    /// Opens a result, which must be a regular file: the converter could leave a link or a pipe.
     fn open(&self, name: &str) -> io::Result<File> {
         let file = File::options()
             .read(true)
@@ -167,11 +170,11 @@ impl Drop for Conversion {
         let directory = std::mem::take(&mut self.directory);
         std::thread::spawn(move || {
             // A process that is being killed may still create a file.
-            let again = |_| {
+            let retry = |_| {
                 std::thread::sleep(Duration::from_secs(5));
                 fs::remove_dir_all(&directory)
             };
-            if let Err(error) = fs::remove_dir_all(&directory).or_else(again) {
+            if let Err(error) = fs::remove_dir_all(&directory).or_else(retry) {
                 tracing::warn!(%error, "the files of an import stay until the agent restarts");
             }
         });

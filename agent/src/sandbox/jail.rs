@@ -72,7 +72,7 @@ pub struct Jail {
     /// To be created in the new root, so that files of the host can be mounted there.
     files: Vec<CString>,
     /// Paths on the host, and where they are mounted in the new root.
-    shown: Vec<(CString, CString)>,
+    mounts: Vec<(CString, CString)>,
     /// The one of those that is not read-only.
     writable: Option<CString>,
 }
@@ -81,30 +81,36 @@ impl Jail {
     /// Finds the files that the program needs on this host.
     pub fn for_program(program: &Path, view: View) -> io::Result<Self> {
         let program = program.canonicalize()?;
-        let installed = program.parent().and_then(Path::parent);
-        let installed = installed.unwrap_or(Path::new("/usr"));
-        let mut shown = BTreeSet::from([program.clone()]);
-        for top in [Path::new("/"), Path::new("/usr"), installed] {
+        let prefix = program.parent().and_then(Path::parent);
+        let prefix = prefix.unwrap_or(Path::new("/usr"));
+        // Collect the host's paths that the program may see.
+        let mut host_paths = BTreeSet::from([program.clone()]);
+        for top in [Path::new("/"), Path::new("/usr"), prefix] {
             let libraries = top.join("lib");
-            let own = libraries.join(ARCHITECTURE);
-            shown.extend([
+            let for_architecture = libraries.join(ARCHITECTURE);
+            host_paths.extend([
                 top.join("lib64"),
-                if own.exists() { own } else { libraries },
+                if for_architecture.exists() {
+                    for_architecture
+                } else {
+                    libraries
+                },
             ]);
         }
-        shown.extend(FIRMWARE.map(|part| installed.join(part)));
-        shown.extend(DEVICES.map(PathBuf::from));
+        host_paths.extend(FIRMWARE.map(|part| prefix.join(part)));
+        host_paths.extend(DEVICES.map(PathBuf::from));
         if view == View::ProgramAndKvm {
-            shown.insert(PathBuf::from("/dev/kvm"));
+            host_paths.insert(PathBuf::from("/dev/kvm"));
         }
         if view == View::Converters {
-            shown.extend(CONVERTERS.map(PathBuf::from));
+            host_paths.extend(CONVERTERS.map(PathBuf::from));
         }
-        shown.retain(|path| path.exists());
+        host_paths.retain(|path| path.exists());
 
+        // Each of them needs a mount point in the new root.
         let mut directories = BTreeSet::from([PathBuf::from("/proc")]);
         let mut files = Vec::new();
-        for path in &shown {
+        for path in &host_paths {
             // The first one is the path itself, the last one the root.
             directories.extend(path.ancestors().skip(1).map(Path::to_owned));
             match path.is_dir() {
@@ -113,7 +119,8 @@ impl Jail {
             }
         }
         directories.remove(Path::new("/"));
-        let both = |path: &PathBuf| Ok((CString::new(path.as_os_str().as_bytes())?, inside(path)?));
+        let to_mount =
+            |path: &PathBuf| Ok((CString::new(path.as_os_str().as_bytes())?, inside(path)?));
         Ok(Self {
             program,
             directories: directories
@@ -124,16 +131,17 @@ impl Jail {
                 .then(|| inside(Path::new(SOCKETS)))
                 .transpose()?,
             files,
-            shown: shown.iter().map(both).collect::<io::Result<_>>()?,
+            mounts: host_paths.iter().map(to_mount).collect::<io::Result<_>>()?,
         })
     }
 
-    /// QEMU needs a path for these, so that it can connect again after a daemon's restart.
+    /// Adds a directory of the host as [`SOCKETS`]. QEMU needs a path for its sockets, so that it
+    /// can connect again after a daemon's restart.
     pub fn with_sockets(mut self, directory: Option<&Path>) -> io::Result<Self> {
         if let Some(directory) = directory {
             let at = inside(Path::new(SOCKETS))?;
             self.directories.push(at.clone());
-            self.shown
+            self.mounts
                 .push((CString::new(directory.as_os_str().as_bytes())?, at));
         }
         Ok(self)
@@ -143,21 +151,22 @@ impl Jail {
     /// process of its pid namespace for another reason, and it must be root. Makes only
     /// system calls.
     pub fn enter(&self) -> io::Result<()> {
-        let spaces = libc::CLONE_NEWNS
+        let namespaces = libc::CLONE_NEWNS
             | libc::CLONE_NEWNET
             | libc::CLONE_NEWIPC
             | libc::CLONE_NEWUTS
             | libc::CLONE_NEWCGROUP;
         // SAFETY: plain system calls on NUL-terminated strings that outlive them.
         unsafe {
-            check(libc::unshare(spaces))?;
-            check(libc::sethostname(c"machine".as_ptr(), 7))?;
+            check(libc::unshare(namespaces))?;
+            let hostname = c"machine";
+            check(libc::sethostname(hostname.as_ptr(), hostname.count_bytes()))?;
             // What is mounted from here on stays in here.
             mount(None, c"/", None, libc::MS_REC | libc::MS_PRIVATE, None)?;
             let size = c"size=64k,mode=0755";
             mount(Some(c"none"), PLACE, Some(c"tmpfs"), INERT, Some(size))?;
             check(libc::chdir(PLACE.as_ptr()))?;
-            self.furnish()?;
+            self.populate_root()?;
             // The host's root is unmounted as a whole. Otherwise it would still be below
             // this one, and what the host unmounts would not become free.
             let here = c".".as_ptr();
@@ -168,7 +177,7 @@ impl Jail {
     }
 
     /// Fills the new root, which is the current directory.
-    fn furnish(&self) -> io::Result<()> {
+    fn populate_root(&self) -> io::Result<()> {
         // SAFETY: as above.
         unsafe {
             // QEMU runs as a user of its own, who passes through these directories.
@@ -181,7 +190,7 @@ impl Jail {
             }
             libc::umask(mask);
         }
-        for (from, at) in &self.shown {
+        for (from, at) in &self.mounts {
             mount(Some(from), at, None, libc::MS_BIND, None)?;
             if self.writable.as_ref() == Some(at) {
                 mount(
@@ -199,8 +208,8 @@ impl Jail {
         // QEMU reopens some inherited files through `/proc/self/fd`. `subset=pid` hides the host's
         // settings and statistics.
         let flags = INERT | libc::MS_RDONLY;
-        let own = c"subset=pid";
-        mount(Some(c"proc"), c"proc", Some(c"proc"), flags, Some(own))?;
+        let options = c"subset=pid";
+        mount(Some(c"proc"), c"proc", Some(c"proc"), flags, Some(options))?;
         make_read_only(c".", INERT)
     }
 }

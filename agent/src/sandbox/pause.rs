@@ -1,4 +1,4 @@
-//! Gives each state in which QEMU stops a VM's processors an exit.
+//! Handles each state in which QEMU stops a VM's processors, so that no VM stays in one.
 //!
 //! QEMU pauses a VM whose disk cannot grow because the host's is full (`werror=enospc`), and loses
 //! no write. This reports that pause, and resumes the VM when there is space. A guest that suspends
@@ -70,6 +70,7 @@ pub async fn watch(
         }
         match try_resume(&context, &channel).await {
             Ok(RunState::Broken(reason)) => return reason,
+            // Whether the VM is paused has not changed.
             Ok(state) if (state == RunState::DiskFull) == is_paused => {}
             Ok(_) => {
                 is_paused = !is_paused;

@@ -47,7 +47,7 @@ impl Spawned {
         let (_lock, launched) =
             spawned.map_err(|error| DriverError::host("start process", error))?;
         let Launched { pid, stderr } = launched.map_err(fault("start process"))?;
-        // Without it the process exits by itself.
+        // If the prerequisite has failed, the process exits by itself.
         prerequisite?;
         let Some(process) = Process::open(pid, boot_id)? else {
             return Err(died(stderr, None).await);
@@ -121,10 +121,11 @@ pub async fn reconnect(context: &Context) -> Option<Connection> {
         .ok()
 }
 
-/// QEMU's last messages explain most. `seen` is what the agent saw go wrong.
-async fn died(stderr: OwnedFd, seen: Option<DriverError>) -> DriverError {
-    let cause = match (stderr::last(stderr).await, seen) {
-        (text, Some(seen)) if text.is_empty() => return seen,
+/// Returns the error of a failed start.
+/// QEMU's last messages explain most. `agent_error` is what the agent saw go wrong.
+async fn died(stderr: OwnedFd, agent_error: Option<DriverError>) -> DriverError {
+    let cause = match (stderr::last(stderr).await, agent_error) {
+        (text, Some(error)) if text.is_empty() => return error,
         (text, None) if text.is_empty() => "the process exited without a message".to_owned(),
         (text, _) => text,
     };

@@ -56,12 +56,12 @@ pub enum Error {
 impl Error {
     /// Whether QEMU refused a command because its object does not exist.
     pub fn is_absent(&self) -> bool {
-        let says = |cause: &str| {
+        let means_absent = |cause: &str| {
             ["not found", "Failed to find"]
                 .iter()
                 .any(|phrase| cause.contains(phrase))
         };
-        matches!(self, Self::Refused { cause, .. } if says(cause))
+        matches!(self, Self::Refused { cause, .. } if means_absent(cause))
     }
 }
 
@@ -70,11 +70,18 @@ type Answers = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Value, String>>>>>;
 /// One connection, ready for commands. Dropping it closes it.
 #[derive(Debug)]
 pub struct Qmp {
-    writer: tokio::sync::Mutex<(u64, OwnedWriteHalf)>,
+    writer: tokio::sync::Mutex<Writer>,
     answers: Answers,
     reading: JoinHandle<()>,
     /// Notified at the events that are not passed on, such as those of jobs and migrations.
     activity: Arc<Notify>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    /// The ID of the last command. QEMU repeats a command's ID in its reply.
+    last_id: u64,
+    socket: OwnedWriteHalf,
 }
 
 impl Drop for Qmp {
@@ -98,7 +105,10 @@ impl Qmp {
         );
         let reading = tokio::spawn(reading);
         let qmp = Self {
-            writer: tokio::sync::Mutex::new((0, writer)),
+            writer: tokio::sync::Mutex::new(Writer {
+                last_id: 0,
+                socket: writer,
+            }),
             answers,
             reading,
             activity,
@@ -133,16 +143,16 @@ impl Qmp {
         let (answer, answered) = oneshot::channel();
         let number = {
             let mut writer = self.writer.lock().await;
-            writer.0 += 1;
-            let number = writer.0;
+            writer.last_id += 1;
+            let number = writer.last_id;
             lock(&self.answers).insert(number, answer);
             let line = json!({ "execute": command, "arguments": arguments, "id": number });
             let line = format!("{line}\n");
             let sent = match file {
-                Some(file) => send_with(&writer.1, line.as_bytes(), file).await?,
+                Some(file) => send_with(&writer.socket, line.as_bytes(), file).await?,
                 None => 0,
             };
-            writer.1.write_all(&line.as_bytes()[sent..]).await?;
+            writer.socket.write_all(&line.as_bytes()[sent..]).await?;
             number
         };
         let answered = tokio::time::timeout(ANSWER_DEADLINE, answered).await;
@@ -183,6 +193,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Passes each reply to the command that waits for it, and each event to `events`.
 async fn read<R: AsyncRead + Unpin>(
     mut lines: Lines<R>,
     answers: Answers,
@@ -190,7 +201,7 @@ async fn read<R: AsyncRead + Unpin>(
     activity: Arc<Notify>,
 ) {
     while let Ok(Some(line)) = lines.next().await {
-        let is_heard = match parse_line(&line) {
+        let should_continue = match parse_line(&line) {
             Some(Incoming::Answer(number, result)) => {
                 if let Some(answer) = lock(&answers).remove(&number) {
                     let _ = answer.send(result);
@@ -203,7 +214,7 @@ async fn read<R: AsyncRead + Unpin>(
                 true
             }
         };
-        if !is_heard {
+        if !should_continue {
             break;
         }
     }

@@ -94,13 +94,15 @@ impl Directory {
             let name = entry.file_name();
             let name = name.to_string_lossy();
             let is_replaced = name == DISK_1 && !self.has_version_1_disk(epoch)?;
-            if is_replaced || name.starts_with(DISK) && !name.starts_with(&kept) {
+            let is_of_other_placement = name.starts_with(DISK) && !name.starts_with(&kept);
+            if is_replaced || is_of_other_placement {
                 std::fs::remove_file(entry.path())?;
             }
         }
         Ok(())
     }
 
+    /// Returns whether [`DISK_1`] and this placement's disk are the same file.
     fn has_version_1_disk(&self, epoch: PlacementEpoch) -> io::Result<bool> {
         let inode = |path| match std::fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

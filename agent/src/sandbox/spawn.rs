@@ -40,7 +40,7 @@ use crate::sandbox::fencer::Fencer;
 /// The descriptors of a QEMU without vCPUs: its files, and events and timers for its devices.
 pub const OPEN_FILES: u64 = 1024;
 /// Longer than any error message that the child prints before its exec.
-const WORDS_BYTES_MAX: usize = 512;
+const MESSAGE_BYTES_MAX: usize = 512;
 
 #[derive(Debug)]
 pub struct Launch {
@@ -73,8 +73,8 @@ pub struct Launched {
     pub stderr: OwnedFd,
 }
 
-/// Forks the process, given its orders and its standard error: [`exec`] or a fork server.
-pub type Spawner = fn(&Launch, SleepSettings, OwnedFd) -> io::Result<()>;
+/// Forks the process, given its setup and its standard error: [`exec`] or a fork server.
+pub type Spawner = fn(&Launch, ChildSetup, OwnedFd) -> io::Result<()>;
 
 /// Starts the process. An error leaves no process behind. Blocks briefly.
 pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
@@ -83,10 +83,10 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     let stderr_writer = OwnedFd::from(stderr_writer);
     rustix::fs::fcntl_setfl(&stderr_writer, rustix::fs::OFlags::NONBLOCK)?;
 
-    let mut orders = SleepSettings::for_launch(&launch)?;
-    orders.pid_number = pid_writer.as_raw_fd();
-    orders.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
-    spawner(&launch, orders, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
+    let mut setup = ChildSetup::for_launch(&launch)?;
+    setup.pid_number = pid_writer.as_raw_fd();
+    setup.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
+    spawner(&launch, setup, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
     // Close our copies of the listening sockets, so that a client sees EOF if the process dies
     // early.
     drop(pid_writer);
@@ -94,7 +94,7 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     let mut pid = [0; 4];
     pid_reader.read_exact(&mut pid)?;
     if let Some(fencer) = launch.fencer {
-        came_in_time(fencer, &stderr_reader)?;
+        check_lease_after_start(fencer, &stderr_reader)?;
     }
     Ok(Launched {
         pid: u32::from_ne_bytes(pid),
@@ -102,8 +102,9 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     })
 }
 
-pub fn exec(launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Result<()> {
-    let mut command = Command::new(orders.program(launch));
+/// The [`Spawner`] that forks this process and executes the launch's program.
+pub fn exec(launch: &Launch, setup: ChildSetup, stderr: OwnedFd) -> io::Result<()> {
+    let mut command = Command::new(setup.program(launch));
     command
         .args(&launch.arguments)
         .env_clear()
@@ -113,7 +114,7 @@ pub fn exec(launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Resu
         .stderr(Stdio::from(stderr));
     // SAFETY: `become_guest` makes only system calls on values that were
     // collected before the fork; it neither allocates nor takes locks.
-    unsafe { command.pre_exec(move || orders.become_guest()) };
+    unsafe { command.pre_exec(move || setup.become_guest()) };
     // An error of the last exec comes back through here, also past two forks.
     command.spawn()?.wait().map(drop)
 }
@@ -122,8 +123,8 @@ pub fn exec(launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Resu
 /// belongs to no instance. The returned descriptors must stay open until it has started. That
 /// thread must have a new pid namespace for its children.
 pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
-    let orders = SleepSettings::for_launch(&launch)?;
-    let mut command = Command::new(orders.program(&launch));
+    let setup = ChildSetup::for_launch(&launch)?;
+    let mut command = Command::new(setup.program(&launch));
     command
         .args(&launch.arguments)
         .env_clear()
@@ -131,21 +132,21 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let settle_in = move || {
-        orders.settle_in()?;
+    let before_exec = move || {
+        setup.confine()?;
         // SAFETY: a system call with plain numbers. A later uid change would reset it.
         check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) })
     };
     // SAFETY: makes only system calls on values that were collected before the fork.
-    unsafe { command.pre_exec(settle_in) };
-    let mut open = launch.inherited;
-    open.extend(launch.cgroups);
-    Ok((command, open))
+    unsafe { command.pre_exec(before_exec) };
+    let mut descriptors = launch.inherited;
+    descriptors.extend(launch.cgroups);
+    Ok((command, descriptors))
 }
 
-/// The fencer may have killed the process before it could report the expired lease. Both hold
-/// `stderr`, so EOF means that both have exited.
-fn came_in_time(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
+/// Fails if the lease has expired by now, because the fencer may have killed the process before it
+/// could report that. It first waits for EOF on `stderr`, which means that both have exited.
+fn check_lease_after_start(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
     let Err(over) = fencer::check(&File::from(fencer.deadline)) else {
         return Ok(());
     };
@@ -161,19 +162,20 @@ fn explain(error: io::Error, mut stderr: &io::PipeReader) -> io::Error {
                       controller renews the lease, or on another host";
         return io::Error::new(io::ErrorKind::TimedOut, reason);
     }
-    let mut words = [0; WORDS_BYTES_MAX];
+    let mut buffer = [0; MESSAGE_BYTES_MAX];
     let read = rustix::fs::fcntl_setfl(stderr, rustix::fs::OFlags::NONBLOCK)
         .map_err(io::Error::from)
-        .and_then(|()| stderr.read(&mut words));
-    match String::from_utf8_lossy(&words[..read.unwrap_or(0)]).trim() {
+        .and_then(|()| stderr.read(&mut buffer));
+    match String::from_utf8_lossy(&buffer[..read.unwrap_or(0)]).trim() {
         "" => error,
-        words => io::Error::new(error.kind(), format!("{words}: {error}")),
+        message => io::Error::new(error.kind(), format!("{message}: {error}")),
     }
 }
 
 /// All that the child needs, collected before the fork.
 #[derive(Serialize, Deserialize)]
-pub struct SleepSettings {
+pub struct ChildSetup {
+    /// The pipe on which the guest's pid is reported, or -1.
     pid_number: RawFd,
     cgroups: Vec<RawFd>,
     inherited: Vec<RawFd>,
@@ -185,7 +187,7 @@ pub struct SleepSettings {
     fencer: Option<Guard>,
 }
 
-impl SleepSettings {
+impl ChildSetup {
     /// For a process without a fencer, whose pid is not reported.
     fn for_launch(launch: &Launch) -> io::Result<Self> {
         let jail = match launch.view {
@@ -195,13 +197,13 @@ impl SleepSettings {
                     .with_sockets(launch.sockets.as_deref())?,
             ),
         };
-        let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+        let agent_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
         Ok(Self {
             pid_number: -1,
             cgroups: launch.cgroups.iter().map(AsRawFd::as_raw_fd).collect(),
             inherited: launch.inherited.iter().map(AsRawFd::as_raw_fd).collect(),
             uid: launch.uid,
-            open_files: launch.open_files.min(own.unwrap_or(u64::MAX)),
+            open_files: launch.open_files.min(agent_limit.unwrap_or(u64::MAX)),
             group: launch.group,
             jail,
             fencer: None,
@@ -219,7 +221,7 @@ impl SleepSettings {
         &self.inherited
     }
 
-    /// All files that these orders name.
+    /// All files that this setup names.
     pub(crate) fn files(&self) -> Vec<RawFd> {
         let mut files = [&self.cgroups[..], &self.inherited].concat();
         files.push(self.pid_number);
@@ -232,20 +234,21 @@ impl SleepSettings {
     pub(crate) fn become_guest(&self) -> io::Result<()> {
         // SAFETY: plain system calls; buffers are on this stack and outlive them.
         unsafe {
-            let born = match self.fencer {
+            let forked = match self.fencer {
                 Some(_) => libc::fork(),
                 None => self.fork_guest(),
             };
-            match born {
+            match forked {
                 -1 => return Err(io::Error::last_os_error()),
                 0 => {}
                 // The fencer will fork the guest and report its pid.
                 _ if self.fencer.is_some() => libc::_exit(0),
                 pid => libc::_exit(i32::from(!self.write_pid(pid))),
             }
+            // This is the guest or, for a leased one, its future fencer.
             check(libc::setsid())?;
             let Some(fencer) = &self.fencer else {
-                return self.settle_in();
+                return self.confine();
             };
             let lifeline = Lifeline::new()?;
             match self.fork_guest() {
@@ -255,7 +258,7 @@ impl SleepSettings {
                 _ => libc::_exit(1),
             }
             check(libc::setsid())?;
-            self.settle_in()?;
+            self.confine()?;
             // This cannot come earlier, because a uid change resets the parent death signal.
             lifeline.bind()?;
             fencer.check()
@@ -281,8 +284,8 @@ impl SleepSettings {
         written == bytes.len().cast_signed()
     }
 
-    /// Cgroup, limits, descriptors, jail, user.
-    fn settle_in(&self) -> io::Result<()> {
+    /// Joins the cgroup, sets the limits, keeps the descriptors, enters the jail and drops root.
+    fn confine(&self) -> io::Result<()> {
         let uid = self.uid;
         // SAFETY: plain system calls; buffers are on this stack and outlive them.
         unsafe {
@@ -302,8 +305,8 @@ impl SleepSettings {
                 check(libc::fcntl(*number, libc::F_SETFD, 0))?;
             }
             if let Some(Err(error)) = self.jail.as_ref().map(Jail::enter) {
-                let words = c"cannot confine QEMU, which needs Linux 5.8 or later\n";
-                libc::write(2, words.as_ptr().cast(), words.count_bytes());
+                let message = c"cannot confine QEMU, which needs Linux 5.8 or later\n";
+                libc::write(2, message.as_ptr().cast(), message.count_bytes());
                 return Err(error);
             }
             let groups = [self.group.unwrap_or(uid)];

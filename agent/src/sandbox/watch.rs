@@ -26,7 +26,7 @@ use crate::host::process::{Run, Watched};
 
 /// The last event is written just before the process ends; a busy host may
 /// deliver both together.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const LAST_EVENT_WAIT: Duration = Duration::from_millis(500);
 /// A starting QEMU responds in 50 ms, or in seconds under load.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(60);
 /// QEMU writes its caches back; a stuck one is killed.
@@ -137,7 +137,7 @@ impl Live {
         buffer: Option<Buffer>,
     ) -> Self {
         let (events, incoming) = mpsc::channel(16);
-        let (tell_gone, gone) = watch::channel(false);
+        let (gone_sender, gone) = watch::channel(false);
         let qmp = connection.map(|connection| Arc::new(forward(connection, &events)));
         let live = Self {
             reported: context.continues.clone().unwrap_or_else(|| run.clone()),
@@ -154,6 +154,7 @@ impl Live {
             cut: Arc::default(),
             gone,
         };
+        // Start the tasks that read the process's standard error and its console.
         let stderr_tail = StderrTail::default();
         // Only the agent that started a process has its standard error.
         let adopted = stderr.is_none();
@@ -169,14 +170,14 @@ impl Live {
         };
         let directory = context.directory.clone();
         let stop = context.stop.clone();
-        let until = live.gone.clone();
-        tokio::spawn(async move { pump.run(&directory, until, stop).await });
+        let gone = live.gone.clone();
+        tokio::spawn(async move { pump.run(&directory, gone, stop).await });
         // Check once at the start, because the VM may have paused before it was watched.
         let stopped = Arc::new(Notify::new());
         stopped.notify_one();
         let channel = live.channel();
         let resumed = Arc::clone(&live.resumed);
-        let resuming = pause::watch(context.clone(), channel, Arc::clone(&stopped), resumed);
+        let breakdown = pause::watch(context.clone(), channel, Arc::clone(&stopped), resumed);
         let watch = RunWatch {
             stopped,
             context,
@@ -188,7 +189,7 @@ impl Live {
             listening,
             incoming,
         };
-        tokio::spawn(watch.until_gone(resuming, tell_gone));
+        tokio::spawn(watch.until_gone(breakdown, gone_sender));
         live
     }
 
@@ -305,14 +306,15 @@ struct RunWatch {
 }
 
 impl RunWatch {
+    /// Handles QEMU's events until the process exits, and then reports how the run ended.
     async fn until_gone(
         mut self,
-        resuming: impl Future<Output = &'static str> + Send + 'static,
-        tell_gone: watch::Sender<bool>,
+        breakdown: impl Future<Output = &'static str> + Send + 'static,
+        gone_sender: watch::Sender<bool>,
     ) {
         let broken = Arc::new(OnceLock::new());
-        let resuming = end_if_broken(resuming, Arc::clone(&self.watched), Arc::clone(&broken));
-        let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
+        let breakdown = end_if_broken(breakdown, Arc::clone(&self.watched), Arc::clone(&broken));
+        let pause_task = AbortOnDropHandle::new(tokio::spawn(breakdown));
         let mut shutdown = None;
         let stop = self.context.stop.clone();
         loop {
@@ -331,16 +333,16 @@ impl RunWatch {
                 },
             }
         }
-        resuming.abort();
+        pause_task.abort();
         // After its cancellation, it reports no pause any more.
-        drop(resuming.await);
+        drop(pause_task.await);
         pause::set(&self.context, false);
         if shutdown.is_none() {
-            shutdown = self.last_words().await;
+            shutdown = self.late_shutdown_event().await;
         }
         if let Some(listening) = self.listening.take() {
             // The process may have exited before its standard error was read.
-            let _ = tokio::time::timeout(LAST_WORDS, listening).await;
+            let _ = tokio::time::timeout(LAST_EVENT_WAIT, listening).await;
         }
         let exit = match broken.get() {
             Some(reason) => GuestExit::Crashed((*reason).to_owned()),
@@ -352,7 +354,7 @@ impl RunWatch {
             exit,
         };
         // Before the report, whose receiver may start the next run.
-        tell_gone.send_replace(true);
+        gone_sender.send_replace(true);
         if self.retired.load(Ordering::Acquire) {
             return;
         }
@@ -366,7 +368,9 @@ impl RunWatch {
         }
     }
 
-    async fn last_words(&mut self) -> Option<(bool, String)> {
+    /// Reads the events that are left after the exit. Returns whether the guest initiated a
+    /// shutdown, and its reason.
+    async fn late_shutdown_event(&mut self) -> Option<(bool, String)> {
         let reading = async {
             while let Some(event) = self.incoming.recv().await {
                 match event {
@@ -377,7 +381,7 @@ impl RunWatch {
             }
             None
         };
-        tokio::time::timeout(LAST_WORDS, reading)
+        tokio::time::timeout(LAST_EVENT_WAIT, reading)
             .await
             .unwrap_or(None)
     }
@@ -399,12 +403,11 @@ impl RunWatch {
     }
 
     fn why_it_died(&self) -> String {
-        if self
+        let oom_kills = self
             .context
             .cgroups
-            .memory_kills(&self.context.instance.hex())
-            > 0
-        {
+            .memory_kills(&self.context.instance.hex());
+        if oom_kills > 0 {
             return "the instance's process exceeded its memory limit".to_owned();
         }
         match self.stderr_tail.text() {

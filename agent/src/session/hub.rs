@@ -160,15 +160,15 @@ impl Hub {
             HubInput::LinkDown(link) => self.forget_link(link),
             HubInput::Received(link, message) => self.handle_message(now_ms, link, message),
             HubInput::View(view) => self.view.clone_from(view),
-            HubInput::Tell(said) => {
-                let send = |link| HubOutput::Send(link, message(*said));
+            HubInput::Tell(for_leader) => {
+                let send = |link| HubOutput::Send(link, message(*for_leader));
                 self.outputs.extend(self.leader.map(send));
             }
             HubInput::Tick => {}
         }
         self.elect(now_ms);
-        self.follow(now_ms);
-        self.beat(now_ms);
+        self.update_roster(now_ms);
+        self.send_heartbeats(now_ms);
         self.report(now_ms);
         std::mem::take(&mut self.outputs)
     }
@@ -189,11 +189,11 @@ impl Hub {
         };
         let leads = self.leader == Some(from);
         match message {
-            Message::Leadership(said) => {
-                link.controllers = said.controllers;
-                link.sends_changes = said.sends_changes;
+            Message::Leadership(claim) => {
+                link.controllers = claim.controllers;
+                link.sends_changes = claim.sends_changes;
                 self.leadership
-                    .record_claim(from, said.leader, said.term, now_ms);
+                    .record_claim(from, claim.leader, claim.term, now_ms);
             }
             Message::Desired(desired) if leads => self.accept_desired(desired),
             Message::Desired(desired) => {
@@ -216,7 +216,7 @@ impl Hub {
                     self.outputs.push(HubOutput::Told(told_dead));
                 }
             }
-            Message::HeartbeatAck(ack) if leads => self.answered(&ack),
+            Message::HeartbeatAck(ack) if leads => self.handle_heartbeat_ack(&ack),
             // A former leader's messages do not count. The link handles streams.
             Message::ReportAck(_)
             | Message::HeartbeatAck(_)
@@ -225,15 +225,16 @@ impl Hub {
         }
     }
 
-    /// A lease or an acknowledgement lets guests start, so it needs the list that it came after.
+    /// Returns whether the desired state has reached this revision. A lease or an acknowledgement
+    /// lets guests start, so it counts only with the list that it came after.
     fn has_desired(&self, revision: u64) -> bool {
-        self.revisions()[0] >= revision
+        let [desired_revision, _] = self.revisions();
+        desired_revision >= revision
     }
 
-    fn answered(&mut self, ack: &HeartbeatAck) {
-        if let Some(grant) = ack
-            .lease
-            .filter(|_| self.has_desired(ack.desired_revision()))
+    fn handle_heartbeat_ack(&mut self, ack: &HeartbeatAck) {
+        if let Some(grant) = ack.lease
+            && self.has_desired(ack.desired_revision())
             && self
                 .lease
                 .granted(ack.sequence, grant.fence_epoch, grant.duration_ms)
@@ -248,6 +249,7 @@ impl Hub {
         link.is_some_and(|link| link.sends_changes)
     }
 
+    /// Asks the leader to continue the streams from this host's revisions, if that is needed.
     fn resume(&mut self, answer: Option<&HeartbeatAck>) {
         if let Some(link) = self.leader.filter(|_| self.leader_sends_changes())
             && let Some(resume) = self.streams.resume(self.beats, answer)
@@ -257,8 +259,8 @@ impl Hub {
         }
     }
 
-    /// Returns whether to act on the message.
-    fn took(&mut self, stream: &'static str, revision: u64, taken: Taken) -> bool {
+    /// Handles a stream's verdict on a message, and returns whether to act on the message.
+    fn should_apply(&mut self, stream: &'static str, revision: u64, taken: Taken) -> bool {
         match taken {
             Taken::No => tracing::warn!(stream, revision, "ignored a message that is out of order"),
             Taken::WithMismatch => self.outputs.push(HubOutput::Mismatch(stream)),
@@ -269,6 +271,7 @@ impl Hub {
         taken != Taken::No
     }
 
+    /// Chooses the leader to follow. A new one gets a full report, and its held lists are applied.
     fn elect(&mut self, now_ms: u64) {
         let before = self.leadership.obeyed_term();
         let leader = self
@@ -317,14 +320,14 @@ impl Hub {
 
     fn obey_networks(&mut self, changes: NetworkChanges) {
         let taken = self.streams.take_networks(&changes);
-        if self.took("networks", changes.revision, taken) {
+        if self.should_apply("networks", changes.revision, taken) {
             self.outputs.push(HubOutput::Networks(changes));
         }
     }
 
     fn accept_desired(&mut self, desired: Desired) {
         let taken = self.streams.take_desired(&desired);
-        if !self.took("instances", desired.revision, taken) {
+        if !self.should_apply("instances", desired.revision, taken) {
             return;
         }
         self.outputs.push(HubOutput::Sleep(
@@ -335,6 +338,7 @@ impl Hub {
                 .collect(),
         ));
         let has_storage = !desired.volumes.is_empty() || !desired.moves.is_empty();
+        // An empty list is passed on once, after the last volume or move has gone.
         if !desired.same_storage
             && (std::mem::replace(&mut self.has_storage, has_storage) || has_storage)
         {
@@ -357,7 +361,7 @@ impl Hub {
     }
 
     /// Updates the roster from the leader's list of controllers.
-    fn follow(&mut self, now_ms: u64) {
+    fn update_roster(&mut self, now_ms: u64) {
         let leader = self.leader.and_then(|link| self.links.get(&link));
         let from_leader = leader.map(|link| link.controllers.as_slice());
         let others: Vec<&[String]> = self
@@ -371,7 +375,7 @@ impl Hub {
     }
 
     /// Heartbeats go to all controllers, because any of them may lead next.
-    fn beat(&mut self, now_ms: u64) {
+    fn send_heartbeats(&mut self, now_ms: u64) {
         for (link, state) in &mut self.links {
             if now_ms < state.beat_at_ms {
                 continue;

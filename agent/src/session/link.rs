@@ -74,27 +74,27 @@ impl From<tonic::Status> for Ended {
 /// Keeps one link up until the hub is gone.
 pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: String) {
     let mut failures = 0_u32;
-    let mut last = String::new();
+    let mut last_cause = String::new();
     loop {
-        let mut connection = false;
-        let ended = session(&shared, link, &controller, &mut connection).await;
+        let mut was_open = false;
+        let ended = session(&shared, link, &controller, &mut was_open).await;
         shared.controllers.remove(link);
         if matches!(ended, Ended::Over)
             || shared.events.send((link, LinkEvent::Down)).await.is_err()
         {
             return;
         }
-        failures = if connection {
+        failures = if was_open {
             0
         } else {
             failures.saturating_add(1)
         };
         let cause = chain(&ended);
         // Log a repeated cause only once.
-        if connection || cause != last {
+        if was_open || cause != last_cause {
             tracing::warn!(%controller, %cause, "no session; trying again");
         }
-        last = cause;
+        last_cause = cause;
         let pause = pause(failures, &mut rand::rng());
         tokio::time::sleep(pause).await;
     }
@@ -110,19 +110,21 @@ async fn session<D: Driver>(
     shared: &Arc<Shared<D>>,
     link: LinkId,
     controller: &str,
-    connection: &mut bool,
+    was_open: &mut bool,
 ) -> Ended {
-    match exchange(shared, link, controller, connection).await {
+    match exchange(shared, link, controller, was_open).await {
         Ok(never) => match never {},
         Err(ended) => ended,
     }
 }
 
+/// Opens a session and relays its messages until it fails. Sets `was_open` at the first message
+/// from the controller.
 async fn exchange<D: Driver>(
     shared: &Arc<Shared<D>>,
     link: LinkId,
     controller: &str,
-    connection: &mut bool,
+    was_open: &mut bool,
 ) -> Result<std::convert::Infallible, Ended> {
     let renewed = renew::if_expired(&shared.tls, controller).await;
     renewed.map_err(Ended::Expired)?;
@@ -151,12 +153,14 @@ async fn exchange<D: Driver>(
                 continue;
             }
         };
-        if !*connection {
+        if !*was_open {
             tracing::info!(%controller, "session is open");
-            *connection = true;
+            *was_open = true;
         }
         match message.message {
             Some(controller_message::Message::OpenStream(open)) => {
+                // Disks and backups use the second connection, so that they do not delay
+                // heartbeats.
                 let client = match open.kind {
                     Some(open_stream::Kind::Disk(_) | open_stream::Kind::Backup(_)) => {
                         self::client(transfers.clone())

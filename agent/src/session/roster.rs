@@ -47,30 +47,30 @@ impl Roster {
         (roster, receiver)
     }
 
-    /// `said` is the leader's list, or `None` without a leader. `others` are the lists of the
+    /// `leaders_list` is `None` without a leader. `others` are the lists of the
     /// connected controllers. Returns the list if it changed and should be stored.
     pub fn follow(
         &mut self,
-        said: Option<&[String]>,
+        leaders_list: Option<&[String]>,
         others: &[&[String]],
         now_ms: u64,
     ) -> Option<Vec<String>> {
-        let Some(said) = said else {
-            let alone_ms = now_ms.saturating_sub(self.led_at_ms);
-            if alone_ms >= STRAY_MS {
+        let Some(leaders_list) = leaders_list else {
+            let leaderless_ms = now_ms.saturating_sub(self.led_at_ms);
+            if leaderless_ms >= STRAY_MS {
                 let lists = others.iter().filter_map(|list| checked(list));
                 self.try_also(lists.flatten());
             }
-            if alone_ms >= LAST_RESORT_MS {
+            if leaderless_ms >= LAST_RESORT_MS {
                 self.try_also(self.seeds.iter().cloned());
             }
             return None;
         };
         self.led_at_ms = now_ms;
-        if *self.wanted.borrow() == said {
+        if *self.wanted.borrow() == leaders_list {
             return None;
         }
-        let list = checked(said)?;
+        let list = checked(leaders_list)?;
         self.wanted.send_replace(list.clone());
         Some(list)
     }
@@ -78,24 +78,25 @@ impl Roster {
     /// Only adds controllers; the next leader's list removes them.
     fn try_also(&self, more: impl Iterator<Item = String>) {
         self.wanted.send_if_modified(|wanted| {
-            let known = wanted.len();
+            let count_before = wanted.len();
             for controller in more {
                 if wanted.len() < CONTROLLERS_MAX && !wanted.contains(&controller) {
                     wanted.push(controller);
                 }
             }
-            wanted.len() > known
+            wanted.len() > count_before
         });
     }
 }
 
 /// Validates a list, so that an empty or malformed one cannot cut this host off.
 fn checked(list: &[String]) -> Option<Vec<String>> {
-    let fine = (1..=CONTROLLERS_MAX).contains(&list.len()) && list.iter().all(|a| is_address(a));
-    if !fine && !list.is_empty() {
+    let is_valid =
+        (1..=CONTROLLERS_MAX).contains(&list.len()) && list.iter().all(|a| is_address(a));
+    if !is_valid && !list.is_empty() {
         tracing::error!(count = list.len(), "ignored an invalid list of controllers");
     }
-    fine.then(|| list.to_vec())
+    is_valid.then(|| list.to_vec())
 }
 
 /// Keeps one link running for each wanted controller.

@@ -40,15 +40,18 @@ pub enum Taken {
 }
 
 impl Stream {
+    /// Returns whether a message is a snapshot or continues the stream, and is not outdated.
     fn admits(&mut self, since: u64, revision: u64) -> bool {
         (since == 0 || since == self.revision) && self.gate.passes(revision)
     }
 
+    /// Updates the digest with the checksums that were added and dropped.
     fn count(&mut self, added: impl Iterator<Item = u64>, dropped: Vec<u64>) {
         let digest = added.fold(self.digest, u64::wrapping_add);
         self.digest = dropped.into_iter().fold(digest, u64::wrapping_sub);
     }
 
+    /// Advances to the revision, or needs a snapshot if the digest differs from the leader's.
     fn reach(&mut self, revision: u64, digest: Option<u64>) -> Taken {
         let agrees = digest.is_none_or(|digest| digest == self.digest);
         self.revision = if agrees { revision } else { 0 };

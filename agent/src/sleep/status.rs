@@ -153,6 +153,7 @@ impl Status {
         }
     }
 
+    /// Journals a failed attempt to sleep, and postpones the next one.
     pub fn fail_to_sleep(&mut self, problem: String) {
         let is_brief = self.journal.last.is_brief;
         self.journal.answer(true, now_ms(), |entry| {
@@ -165,6 +166,8 @@ impl Status {
         self.postpone(RETRY);
     }
 
+    /// Counts a failed attempt to wake. It is journaled if it answers a request or its cause is
+    /// new.
     pub fn fail_to_wake(&mut self, problem: String) {
         if self.journal.request() == Some(false) || self.journal.last.problem != problem {
             self.journal
@@ -177,6 +180,7 @@ impl Status {
 
     /// Returns the rest of the idle time, or `None` if being idle never leads to sleep.
     fn idle_left(&self) -> Option<Duration> {
+        // Traffic that the instance must ignore does not earn it any idle time.
         if matches!(self.last_use.cause, Cause::Traffic(_)) && !self.journal.heeds_traffic(now_ms())
         {
             return Some(Duration::ZERO);
@@ -190,6 +194,7 @@ impl Status {
             && !self.journal.is_full()
             && self.not_before <= Instant::now()
             && (self.journal.last.is_brief || self.idle_left() == Some(Duration::ZERO));
+        // The host's work defers even the owner's request, which in turn overrides being idle.
         self.journal.orders.runs
             && !self.holds.iter().any(Cause::is_work)
             && self.journal.request().unwrap_or(is_idle)

@@ -62,8 +62,9 @@ fn u16_at(data: &[u8], offset: usize) -> Option<u16> {
 fn parse_packet(frame: &[u8]) -> Option<Packet<'_>> {
     let ip = frame.get(ETHERNET_HEADER_BYTES..)?;
     match u16_at(frame, ETHERTYPE_OFFSET)? {
-        // Only a first fragment has ports.
+        // Only a first fragment has ports. The shift drops the three flags before the offset.
         ETHERTYPE_IPV4 if u16_at(ip, 6)? << 3 == 0 => {
+            // The header's length is in the low four bits, in units of four bytes.
             let header_bytes = usize::from(ip.first()? & 15) * 4;
             let total_bytes = usize::from(u16_at(ip, 2)?);
             Some(Packet {
@@ -124,12 +125,14 @@ pub fn classify(
     let mut flags = 0;
     let mut has_data = true;
     if protocol == TCP {
+        // Byte 13 has the flags, and the high half of byte 12 the header's length in words.
         flags = *payload.get(13)?;
         let header_bytes = usize::from(payload.get(12)? >> 4) * 4;
         has_data = payload_bytes > header_bytes;
     }
     let is_for_guest = frame.starts_with(&port.mac);
     if !is_for_guest {
+        // The guest's own frames never wake it, and count only on connections that it has opened.
         let counts = match protocol {
             TCP => flags & (SYN | RST) == 0 && from_port >= EPHEMERAL,
             UDP => to_port != NTP && !is_multicast_or_broadcast(to),
@@ -144,15 +147,13 @@ pub fn classify(
             if_opened: needs_proof.then_some((protocol, ends)),
         });
     }
+    let is_from_gateway = from == port.gateway;
+    let is_from_host = (is_from_gateway && protocol != TCP) || is_service(from);
+    // For ICMP, the payload's first byte is the message type.
     let text = match (protocol, *payload.first()?) {
         // Health checks send no data. Tunnels and a single host's balancers use that address too.
-        (TCP, _) if from == port.gateway && !has_data && has_health_checks => return None,
-        _ if from == port.gateway && protocol != TCP
-            || is_service(from)
-            || !policy.admits(from, to_port) =>
-        {
-            return None;
-        }
+        (TCP, _) if is_from_gateway && !has_data && has_health_checks => return None,
+        _ if is_from_host || !policy.admits(from, to_port) => return None,
         (UDP, _) if from_port == NTP && is_ntp_answer(payload) => return None,
         (TCP | UDP, _) => format!("traffic from {from} to port {to_port}"),
         (ICMP, ECHO_REQUEST) | (ICMP_V6, ECHO_REQUEST_V6) => format!("a ping from {from}"),

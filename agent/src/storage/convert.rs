@@ -80,9 +80,8 @@ fn user(wire: VolumeUser) -> Result<User, String> {
         .ok()
         .filter(|slot| *slot < VOLUMES_PER_INSTANCE_MAX);
     let slot = slot.ok_or("its slot is out of range")?;
-    if !wire.path.is_empty()
-        && (!wire.path.starts_with('/') || wire.path.split('/').any(|part| part == ".."))
-    {
+    let is_absolute = wire.path.starts_with('/') && wire.path.split('/').all(|part| part != "..");
+    if !wire.path.is_empty() && !is_absolute {
         return Err("its mount point is not an absolute path".to_owned());
     }
     Ok(User {

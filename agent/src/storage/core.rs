@@ -159,6 +159,7 @@ impl Core {
                 }
             }
         }
+        // Begin the jobs that are due.
         for entry in self
             .entries
             .values_mut()
@@ -172,6 +173,7 @@ impl Core {
                 outputs.push(Output::Begin { token, job });
             }
         }
+        // Moves sort after volumes, so the last key shows whether there is one.
         let is_moving = matches!(self.entries.last_key_value(), Some((Key::Move(_), _)));
         let every_ms = if is_moving {
             REPORT_MOVING_MS
@@ -185,6 +187,7 @@ impl Core {
         outputs
     }
 
+    /// Replaces the entries with the leader's list, and aborts the jobs that it makes obsolete.
     fn desire(&mut self, desired: &Desired, now_ms: u64, outputs: &mut Vec<Output>) {
         let mut before = std::mem::take(&mut self.entries);
         let volumes = desired.volumes.iter().cloned().map(Job::Volume);
@@ -265,6 +268,8 @@ impl Entry {
             self.due_ms = Some(now_ms.saturating_add(retry_ms(self.failures)));
         }
         let result = Some(result.map_err(|cause| shorten(&cause)));
-        std::mem::replace(&mut self.result, result) != self.result
+        let is_new = self.result != result;
+        self.result = result;
+        is_new
     }
 }

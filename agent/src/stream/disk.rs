@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::serial::{last, left};
+use super::serial::{finish_stream, until_closed};
 use super::{CHUNK_BYTES, send};
 use crate::driver::{DiskId, Driver};
 use crate::error::DriverError;
@@ -60,10 +60,10 @@ impl Copies {
         up: mpsc::Sender<StreamUp>,
         mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
     ) -> Result<(), String> {
-        let id = disk.0;
+        let (id, ..) = disk;
         let sending = async {
             let (file, copied, mut kept) = match self.make(driver, disk).await {
-                Ok(made) => made,
+                Ok(copy) => copy,
                 Err(error) => {
                     tracing::warn!(instance = %id, error = %error.escape_debug(), "no copy of its disk");
                     return send_message(&up, stream_up::Message::Failed(shorten(&error))).await;
@@ -77,25 +77,26 @@ impl Copies {
         };
         tokio::select! {
             sent = sending => sent?,
-            () = left(&mut down) => return Err("the controller left".to_owned()),
+            () = until_closed(&mut down) => return Err("the controller left".to_owned()),
         }
-        last(up, down).await
+        finish_stream(up, down).await
     }
 
     pub async fn fetch(&self, image: ImageSpec) -> Result<(), String> {
         self.copies.image(&image).await.map(drop)
     }
 
+    /// Copies the disk in the project's turn, and stores the copy in the cache.
     async fn make<D: Driver>(
         &self,
         driver: &D,
-        (id, asked, project): (InstanceId, DiskTarget, Option<ProjectId>),
+        (id, request, project): (InstanceId, DiskTarget, Option<ProjectId>),
     ) -> Result<(File, DiskCopied, Stored), String> {
         let space = |bytes| self.copies.scratch(bytes).map_err(|e| e.to_string());
-        let epoch = PlacementEpoch(asked.placement_epoch);
+        let epoch = PlacementEpoch(request.placement_epoch);
         let copying = async {
             let variables = driver.uefi_variables(DiskId::Own(id, epoch))?;
-            let copy = match asked.layer {
+            let copy = match request.layer {
                 true => driver.copy_layer(id, epoch, &space).await?,
                 false => driver.copy_disk(id, epoch, &space).await?,
             };
@@ -120,10 +121,10 @@ pub async fn answer(
             Ok(()) => stream_up::Message::Done(StreamDone {}),
             Err(error) => stream_up::Message::Failed(shorten(&error)),
         },
-        () = left(&mut down) => return Err("the controller left".to_owned()),
+        () = until_closed(&mut down) => return Err("the controller left".to_owned()),
     };
     send_message(&up, answer).await?;
-    last(up, down).await
+    finish_stream(up, down).await
 }
 
 /// A copy in the image cache, where clones find it. It is discarded on drop unless it was sent
@@ -142,6 +143,7 @@ impl Drop for Stored {
     }
 }
 
+/// Hashes a copy and adds it to the cache. Returns its file, rewound, and its description.
 fn finish(
     copy: DiskCopy,
     uefi_variables: Vec<u8>,

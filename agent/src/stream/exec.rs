@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-use super::serial::last;
+use super::serial::finish_stream;
 use crate::driver::Driver;
 use crate::reconciler::report::shorten;
 use crate::runtime::exec::{Failed, Running};
@@ -59,9 +59,9 @@ pub async fn exec(
         Err(failed) => (failed.code, shorten(&failed.reason)),
     };
     let code = code.into();
-    let place = up.reserve().await.map_err(|_| gone())?;
-    place.send(message(stream_up::Message::Exit(ExecExit { code, reason })));
-    last(up, down).await
+    let permit = up.reserve().await.map_err(|_| gone())?;
+    permit.send(message(stream_up::Message::Exit(ExecExit { code, reason })));
+    finish_stream(up, down).await
 }
 
 fn message(message: stream_up::Message) -> StreamUp {
@@ -128,6 +128,7 @@ async fn feed(
             input = None;
         }
     }
+    // The client's input has ended. A terminal gets Ctrl-D, and a pipe is closed.
     if let (Some(pipe), Some(_)) = (&mut input, &terminal) {
         let _ = pipe.write_all(END_OF_INPUT).await;
     } else {
@@ -157,11 +158,11 @@ async fn print(
 ) -> Result<(), String> {
     let mut buffer = BytesMut::new();
     loop {
-        let place = up.reserve().await;
-        let place = place.map_err(|_| "the controller left".to_owned())?;
+        let permit = up.reserve().await;
+        let permit = permit.map_err(|_| "the controller left".to_owned())?;
         buffer.reserve(READ_BYTES);
         match from.read_buf(&mut buffer).await {
-            Ok(1..) => place.send(message(wrap(buffer.split().freeze()))),
+            Ok(1..) => permit.send(message(wrap(buffer.split().freeze()))),
             // A terminal returns an error once its other side is closed.
             Ok(0) | Err(_) => return Ok(()),
         }
@@ -175,18 +176,18 @@ async fn drain(
     up: &mpsc::Sender<StreamUp>,
     wrap: Wrap,
 ) -> Result<(), String> {
-    let mut left = LEFT_BYTES_MAX;
-    while left > 0 {
-        let place = up.reserve().await;
-        let place = place.map_err(|_| "the controller left".to_owned())?;
+    let mut bytes_left = LEFT_BYTES_MAX;
+    while bytes_left > 0 {
+        let permit = up.reserve().await;
+        let permit = permit.map_err(|_| "the controller left".to_owned())?;
         let mut buffer = BytesMut::zeroed(READ_BYTES);
         // Read directly, because tokio's readiness may be older than the last write.
         let Ok(count @ 1..) = rustix::io::read(from, &mut buffer[..]) else {
             return Ok(());
         };
         buffer.truncate(count);
-        left = left.saturating_sub(count);
-        place.send(message(wrap(buffer.freeze())));
+        bytes_left = bytes_left.saturating_sub(count);
+        permit.send(message(wrap(buffer.freeze())));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::disk::{send_file, send_message};
 use super::send;
-use super::serial::{last, left};
+use super::serial::{finish_stream, until_closed};
 use crate::driver::Driver;
 use crate::reconciler::report::shorten;
 
@@ -37,14 +37,14 @@ impl Imports {
                 send(&up, image.into()).await?;
                 tokio::select! {
                     sent = send_file(disk, &up) => sent?,
-                    () = left(&mut down) => return Ok(()),
+                    () = until_closed(&mut down) => return Ok(()),
                 }
             }
             Err(error) => {
                 send_message(&up, stream_up::Message::Failed(shorten(&error.to_string()))).await?
             }
         }
-        last(up, down).await
+        finish_stream(up, down).await
     }
 
     /// The file arrives before the project's turn, so that a slow source holds up nobody.
@@ -75,7 +75,7 @@ impl Imports {
         };
         tokio::select! {
             converted = converting => converted,
-            () = left(down) => Err(gone()),
+            () = until_closed(down) => Err(gone()),
         }
     }
 }

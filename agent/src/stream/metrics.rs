@@ -34,6 +34,7 @@ struct Measurement {
 }
 
 impl Measurement {
+    /// Returns the rates between the two measurements, for the instances that are in both.
     fn since(&self, earlier: &Self) -> BTreeMap<InstanceId, MetricsSample> {
         let ms = (self.at - earlier.at).as_millis().max(1);
         let per_second =
@@ -90,6 +91,7 @@ impl Samples {
         self.newest.insert(newest)
     }
 
+    /// Adds one sample for each instance to the history, and drops the expired ones.
     fn record(&mut self, newest: &Measurement, earlier: &Measurement) {
         for (id, sample) in newest.since(earlier) {
             let history = self.history.entry(id).or_default();

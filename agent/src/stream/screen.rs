@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-use super::serial::{close, last};
+use super::serial::{close, finish_stream};
 use super::{IDLE_MAX, send};
 
 const READ_BYTES: usize = 64 * 1024;
@@ -24,7 +24,7 @@ const INPUT_BURST: Duration = Duration::from_secs(1);
 /// A viewer that reads nothing for this long loses its place.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// `None` refuses a viewer for whom there is no place.
+/// Relays until either side ends. A `server` of `None` refuses a viewer who is over the limit.
 pub async fn relay(
     server: Option<(UnixStream, impl Send)>,
     up: mpsc::Sender<StreamUp>,
@@ -35,9 +35,10 @@ pub async fn relay(
         None => Cause::Full,
     };
     close(&up, cause).await?;
-    last(up, down).await
+    finish_stream(up, down).await
 }
 
+/// Copies both ways, and returns the reason to close the stream.
 async fn copy(
     mut server: UnixStream,
     up: &mpsc::Sender<StreamUp>,
@@ -67,6 +68,7 @@ async fn copy(
             if writer.write_all(&data).await.is_err() {
                 return Ok(Cause::Stopped);
             }
+            // Each byte costs time, and the viewer may be one burst ahead before it has to wait.
             paid_until = paid_until.max(Instant::now()) + INPUT_BYTE_TIME * data.len() as u32;
             sleep_until(paid_until - INPUT_BURST).await;
         }

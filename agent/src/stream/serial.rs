@@ -18,7 +18,7 @@ use super::{CHUNK_BYTES, IDLE_MAX, send};
 use crate::sandbox::console::{Console, ConsoleEnd};
 
 /// How long a slow client has to receive the reason why its stream closed.
-const LAST_WORD: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Streams the log until the reader disconnects or the guest is removed.
 pub async fn follow(
@@ -34,9 +34,9 @@ pub async fn follow(
     };
     tokio::select! {
         sent = sending => sent?,
-        () = left(&mut down) => return Ok(()),
+        () = until_closed(&mut down) => return Ok(()),
     }
-    last(up, down).await
+    finish_stream(up, down).await
 }
 
 /// Serves the console until either side ends it. A client that has closed its input may keep
@@ -70,18 +70,18 @@ pub async fn console(
                 None => break Cause::Removed,
             },
             () = up.closed() => return Err("the controller left".to_owned()),
-            keys = typed(&mut input, &mut down) => keys?,
+            keys = forward_keystrokes(&mut input, &mut down) => keys?,
             () = sleep_until(idle_at) => break Cause::Idle,
         }
         idle_at = Instant::now() + IDLE_MAX;
     };
     close(&up, cause).await?;
-    last(up, down).await
+    finish_stream(up, down).await
 }
 
 /// One message of keystrokes; waits while the guest does not read. After the
 /// client's last one this never returns.
-async fn typed(
+async fn forward_keystrokes(
     input: &mut Option<mpsc::Sender<Bytes>>,
     down: &mut (impl Stream<Item = Result<StreamDown, Status>> + Unpin),
 ) -> Result<(), String> {
@@ -89,14 +89,14 @@ async fn typed(
         return std::future::pending().await;
     };
     // Reserve capacity first, so that no input is lost if another `select!` branch wins.
-    let Ok(place) = keys.reserve().await else {
+    let Ok(permit) = keys.reserve().await else {
         return std::future::pending().await;
     };
     match down.next().await {
-        Some(Ok(message)) => place.send(message.data),
+        Some(Ok(message)) => permit.send(message.data),
         Some(Err(status)) => return Err(status.message().to_owned()),
         None => {
-            drop(place);
+            drop(permit);
             *input = None;
         }
     }
@@ -117,7 +117,7 @@ pub(super) async fn close(up: &mpsc::Sender<StreamUp>, cause: Cause) -> Result<(
     let message = StreamUp {
         message: Some(stream_up::Message::Closed(closed)),
     };
-    match timeout(LAST_WORD, up.send(message)).await {
+    match timeout(CLOSE_TIMEOUT, up.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err("the controller left".to_owned()),
         Err(_late) => Err("the client does not read".to_owned()),
@@ -126,16 +126,19 @@ pub(super) async fn close(up: &mpsc::Sender<StreamUp>, cause: Cause) -> Result<(
 
 /// Waits for the reader to close its half. Returning earlier would cancel the call and lose data in
 /// flight.
-pub(super) async fn last(
+pub(super) async fn finish_stream(
     up: mpsc::Sender<StreamUp>,
     mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
 ) -> Result<(), String> {
     drop(up);
-    left(&mut down).await;
+    until_closed(&mut down).await;
     Ok(())
 }
 
-pub(super) async fn left(down: &mut (impl Stream<Item = Result<StreamDown, Status>> + Unpin)) {
+/// Returns when the controller has closed its half or is gone. Its messages are discarded.
+pub(super) async fn until_closed(
+    down: &mut (impl Stream<Item = Result<StreamDown, Status>> + Unpin),
+) {
     while down.next().await.is_some_and(|message| message.is_ok()) {}
 }
 

@@ -37,6 +37,7 @@ impl Limiter {
         mbit_per_s: u32,
         now: Instant,
     ) -> Instant {
+        // One Mbit/s is one bit per microsecond.
         let needed = Duration::from_micros(bytes as u64 * 8 / u64::from(mbit_per_s));
         let mut busy_until = lock(&self.0);
         busy_until.retain(|_, until| *until > now);
@@ -66,6 +67,7 @@ impl<D: Driver> Account<D> {
         })
     }
 
+    /// Waits until the limit lets these bytes pass, and then bills them.
     async fn pass(&self, direction: Direction, bytes: usize) {
         let Some((instance, mbit_per_s)) = self.metered.filter(|_| bytes > 0) else {
             return;

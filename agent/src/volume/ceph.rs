@@ -97,6 +97,7 @@ impl<'a> Ceph<'a> {
         )
     }
 
+    /// Returns the volume's daemon if it is alive, registered in the image and has this export.
     fn serving(self, id: VolumeId, export: Export) -> io::Result<Option<Daemon>> {
         let is_serving = |daemon: &Daemon| {
             daemon.export == export
@@ -132,12 +133,12 @@ impl<'a> Ceph<'a> {
         }
         let rbd = self.rbd()?;
         let id = spec.id;
-        let kept = self.serving(id, export)?;
-        if kept.is_none() {
+        let running = self.serving(id, export)?;
+        if running.is_none() {
             self.close(id).await?;
         }
-        let own = kept.as_ref().and_then(|daemon| daemon.client.as_deref());
-        let claimed = rbd.claim(id, spec.writer, own).await;
+        let own_client = running.as_ref().and_then(|daemon| daemon.client.as_deref());
+        let claimed = rbd.claim(id, spec.writer, own_client).await;
         if claimed
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
@@ -145,10 +146,11 @@ impl<'a> Ceph<'a> {
             // The next attempt starts a new daemon.
             self.close(id).await?;
         }
+        // The image is missing, or has not been filled.
         let Some((image, true)) = claimed? else {
             return Ok(false);
         };
-        let daemon = if let Some(daemon) = kept {
+        let daemon = if let Some(daemon) = running {
             daemon
         } else {
             rbd.grow(&image, spec.size_mib).await?;
@@ -193,17 +195,20 @@ impl<'a> Ceph<'a> {
         Ok(())
     }
 
+    /// Starts a daemon, and registers its client address in the image, so that it can be fenced.
     async fn start(self, id: VolumeId, image: &str, export: Export) -> io::Result<Daemon> {
         let rbd = self.rbd()?;
+        // The daemon's address is the one watcher that its start adds.
         let before = rbd.watchers(image).await?;
         let mut daemon = self.spawn(id, image, export).await?;
-        let mut new = rbd.watchers(image).await?;
-        new.retain(|watcher| !before.contains(watcher));
-        let [client] = <[String; 1]>::try_from(new).map_err(|_| {
+        let mut new_watchers = rbd.watchers(image).await?;
+        new_watchers.retain(|watcher| !before.contains(watcher));
+        let [client] = <[String; 1]>::try_from(new_watchers).map_err(|_| {
             io::Error::other("another client opened the Ceph image at the same time")
         })?;
         rbd.add_client(id, image, &client).await?;
         if let Export::Socket { instance, .. } = export {
+            // QEMU sees only its instance's directory, and runs under another uid.
             let socket = self.volumes.path(id, "sock");
             let link = self.volumes.sockets(instance)?.join(id.hex());
             fs::set_permissions(&socket, fs::Permissions::from_mode(0o666))?;
@@ -246,7 +251,7 @@ impl<'a> Ceph<'a> {
         }
         self.cgroups.ensure(&id.to_string(), &LIMITS)?;
         let procs = self.cgroups.open_procs(&id.to_string())?;
-        let join = move || {
+        let join_cgroup = move || {
             procs
                 .iter()
                 .try_for_each(|file| Ok(rustix::io::write(file, b"0").map(drop)?))
@@ -261,7 +266,7 @@ impl<'a> Ceph<'a> {
             .stdout(Stdio::null())
             .stderr(File::create(&log)?);
         // SAFETY: only writes to descriptors that were opened before the fork.
-        let mut child = unsafe { command.pre_exec(join) }.spawn()?;
+        let mut child = unsafe { command.pre_exec(join_cgroup) }.spawn()?;
         let failure = || {
             let output = fs::read_to_string(&log).unwrap_or_default();
             io::Error::other(format!("cannot open the Ceph image: {}", output.trim()))
@@ -276,6 +281,7 @@ impl<'a> Ceph<'a> {
             claimed: None,
         };
         self.record(id, &daemon)?;
+        // The daemon writes its pid file once the export is up.
         let deadline = Instant::now() + START_MAX;
         while !self.volumes.path(id, "pid").exists() {
             if child.try_wait()?.is_some() || Instant::now() > deadline {
@@ -289,7 +295,7 @@ impl<'a> Ceph<'a> {
     /// Stops the volume's daemon, if it has one.
     pub async fn close(self, id: VolumeId) -> io::Result<()> {
         let daemon = self.recorded(id)?;
-        let mut is_clean = false;
+        let mut has_exited_cleanly = false;
         if let Some(daemon) = &daemon
             && let Some(watched) = Watched::open(&daemon.run, self.boot_id)?
         {
@@ -298,8 +304,8 @@ impl<'a> Ceph<'a> {
                 Ok(()) | Err(Errno::SRCH) => {}
                 Err(error) => return Err(error.into()),
             }
-            is_clean = timeout(STOP_MAX, watched.gone()).await.is_ok();
-            if !is_clean {
+            has_exited_cleanly = timeout(STOP_MAX, watched.gone()).await.is_ok();
+            if !has_exited_cleanly {
                 watched.kill()?;
             }
         }
@@ -310,7 +316,10 @@ impl<'a> Ceph<'a> {
         for extension in ["raw", "sock", "pid", "log", "daemon"] {
             unless_absent(fs::remove_file(self.volumes.path(id, extension)))?;
         }
-        let client = daemon.and_then(|daemon| daemon.client).filter(|_| is_clean);
+        // A daemon that was killed stays registered, so that the next writer blocklists it.
+        let client = daemon
+            .and_then(|daemon| daemon.client)
+            .filter(|_| has_exited_cleanly);
         if let (Some(client), Some(config)) = (client, self.config)
             && let Err(error) = Rbd(config).remove_client(id, &client).await
         {

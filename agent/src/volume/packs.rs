@@ -29,6 +29,8 @@ const REUSED_MAX: usize = 1_000;
 const LARGE_BYTES: u64 = 1 << 30;
 /// The index of the largest volume is smaller.
 const INDEX_BYTES_MAX: u64 = 1 << 30;
+/// The fastest level.
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// A backup whose new packs are still to be sent.
 pub struct Plan {
@@ -61,47 +63,50 @@ pub fn compress(disk: &File, chunk: &PackedChunk) -> io::Result<Vec<u8>> {
     let left = usize::try_from(disk.metadata()?.len().saturating_sub(at)).unwrap_or(usize::MAX);
     let mut bytes = vec![0; CHUNK_BYTES.min(left)];
     disk.read_exact_at(&mut bytes, at)?;
-    zstd::bulk::compress(&bytes, 1)
+    zstd::bulk::compress(&bytes, COMPRESSION_LEVEL)
 }
 
-/// Reads the whole disk. `reusable` are the intact packs of the last backup.
+/// Reads the whole disk and plans its backup. `reusable` are the intact packs of the last one.
 pub fn plan(
     disk: &File,
     mut reusable: Vec<BackupPack>,
     is_over: &dyn Fn() -> bool,
 ) -> io::Result<Plan> {
-    let mut wanted = BTreeMap::<Bytes, Vec<u32>>::new();
-    let note = |at: u64, bytes: &[u8]| {
+    // Find the distinct chunks, each with the positions at which it occurs.
+    let mut unstored = BTreeMap::<Bytes, Vec<u32>>::new();
+    let add_chunk = |at: u64, bytes: &[u8]| {
         let position = u32::try_from(at / CHUNK_BYTES as u64).map_err(io::Error::other)?;
-        wanted
+        unstored
             .entry(Sha256::digest(bytes).to_vec().into())
             .or_default()
             .push(position);
         Ok(())
     };
-    sparse::pieces(disk, CHUNK_BYTES, note, is_over)?;
+    sparse::pieces(disk, CHUNK_BYTES, add_chunk, is_over)?;
+    // Reuse packs, the largest first.
     let size = |pack: &BackupPack| pack.file.as_ref().map_or(0, |file| file.size_bytes);
     reusable.sort_by_key(|pack| std::cmp::Reverse(size(pack)));
     let mut packs = Vec::new();
-    let mut small = 0;
+    let mut small_packs = 0;
     for mut pack in reusable.into_iter().take(REUSED_MAX) {
         let used = pack
             .chunks
             .iter()
-            .filter(|chunk| wanted.contains_key(&chunk.sha256));
-        let used: u64 = used.map(|chunk| u64::from(chunk.stored_bytes)).sum();
-        // Otherwise one chunk could keep a whole pack stored and billed.
-        if used * 2 < size(&pack) || small == SMALL_REUSED_MAX {
+            .filter(|chunk| unstored.contains_key(&chunk.sha256));
+        let used_bytes: u64 = used.map(|chunk| u64::from(chunk.stored_bytes)).sum();
+        // At least half must be used, or one chunk could keep a whole pack stored and billed.
+        if used_bytes * 2 < size(&pack) || small_packs == SMALL_REUSED_MAX {
             continue;
         }
-        small += usize::from(size(&pack) < LARGE_BYTES);
+        small_packs += usize::from(size(&pack) < LARGE_BYTES);
         for chunk in &mut pack.chunks {
-            chunk.positions = wanted.remove(&chunk.sha256).unwrap_or_default();
+            chunk.positions = unstored.remove(&chunk.sha256).unwrap_or_default();
         }
         packs.push(pack);
     }
+    // The remaining chunks go into new packs, in the order of the disk.
     let first_new = packs.len();
-    let mut new: Vec<_> = wanted.into_iter().collect();
+    let mut new: Vec<_> = unstored.into_iter().collect();
     new.sort_by_key(|(_, positions)| positions.first().copied());
     for group in new.chunks(CHUNKS_PER_PACK) {
         packs.push(pack(disk, group, is_over)?);
@@ -113,6 +118,7 @@ pub fn plan(
     })
 }
 
+/// Describes a new pack. Its chunks are compressed only to learn their sizes and its digest.
 fn pack(
     disk: &File,
     group: &[(Bytes, Vec<u32>)],
@@ -208,6 +214,7 @@ pub async fn restore(sources: &dyn Sources, index: &Blob, disk: &Arc<File>) -> i
     Ok(())
 }
 
+/// Decompresses and verifies a chunk, and writes it at each of its positions.
 fn write(disk: &File, length: u64, chunk: &PackedChunk, stored: &[u8]) -> io::Result<()> {
     if chunk.positions.is_empty() {
         return Ok(());

@@ -14,16 +14,16 @@ use crate::host::lock;
 const BOOST_MAX: Duration = Duration::from_secs(15);
 
 impl LocalDriver {
-    /// Acts once per start, so that a tenant cannot keep the weight by connecting again. Ends the
-    /// boost of the previous login, so that other guests yield to one VM at most.
+    /// Raises the VM's CPU weight for a while, once per start, so that a tenant cannot keep it by
+    /// connecting again. Ends the previous boost, so that other guests yield to one VM at most.
     pub(super) fn boost_first_login(&self, instance: InstanceId) {
         let slot = lock(&self.slots).get(&instance).cloned();
         // A login does not wait for an operation that holds the slot.
-        let is_first = slot.is_some_and(|slot| {
+        let is_first_login = slot.is_some_and(|slot| {
             slot.try_lock()
                 .is_ok_and(|mut slot| std::mem::take(&mut slot.awaits_first_login))
         });
-        if !is_first {
+        if !is_first_login {
             return;
         }
         let cgroups = self.host.cgroups.clone();
@@ -35,6 +35,7 @@ impl LocalDriver {
             _ => {}
         };
         let ended = self.stop.child_token();
+        // Replacing the guard cancels the previous boost.
         *lock(&self.login_boost) = Some(ended.clone().drop_guard());
         boost(true);
         tokio::spawn(async move {

@@ -32,7 +32,7 @@ const UEFI_TAIL_BYTES: usize = 4096;
 
 /// What the host sees of a VM.
 #[derive(Default)]
-struct Signs {
+struct BootEvidence {
     /// The last line on the VM's screen, if no kernel is running.
     screen: Option<String>,
     /// This is `None` if the VM does not answer at its address.
@@ -42,7 +42,7 @@ struct Signs {
     console: Vec<u8>,
 }
 
-impl Signs {
+impl BootEvidence {
     /// Names the first step of the boot that is missing.
     fn report(self) -> BootReport {
         let lower = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_ascii_lowercase();
@@ -56,6 +56,7 @@ impl Signs {
             );
         let state = match (&self.screen, self.is_ssh_open) {
             (_, Some(true)) => BootState::Up,
+            // The VM does not answer at its address, and no kernel is running.
             (Some(screen), None)
                 if contains_any(lower(screen.as_bytes()) + &lower(tail), &NOT_BOOTABLE) =>
             {
@@ -63,6 +64,7 @@ impl Signs {
             }
             (Some(_), None) => BootState::Firmware,
             (None, None) if !self.has_asked_dhcp => BootState::NoDhcp,
+            // The VM has reached its network, but SSH is not open.
             _ if is_configured => BootState::NoSsh,
             _ => BootState::NoCloudInit,
         };
@@ -91,7 +93,8 @@ impl LocalDriver {
         let tpm_failed =
             tpm::has_failed(&self.host, &self.record(instance)?).map_err(fault(STEP))?;
         drop(slot);
-        let connect = |socket, target| async move {
+        // A refused connection shows that the guest's network is up, unlike a timeout.
+        let probe_ssh = |socket, target| async move {
             Ok(match timeout(PROBE_MAX, probe(socket, target)).await {
                 Ok(Ok(())) => Some(true),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Some(false),
@@ -99,9 +102,9 @@ impl LocalDriver {
             })
         };
         let requests = self.host.guests.asked(instance);
-        let signs = Signs {
+        let evidence = BootEvidence {
             screen: boot_loader::screen(&control).await.map_err(unanswered)?,
-            is_ssh_open: self.dial(instance, SSH_PORT, connect).await?,
+            is_ssh_open: self.dial(instance, SSH_PORT, probe_ssh).await?,
             has_asked_dhcp: Asked::since(&requests.dhcp_ms, started_ms),
             has_asked_metadata: Asked::since(&requests.metadata_ms, started_ms),
             console: self
@@ -113,7 +116,7 @@ impl LocalDriver {
             discs: cd::digests(&control).await.map_err(unanswered)?,
             cd_problem,
             tpm_failed,
-            ..signs.report()
+            ..evidence.report()
         })
     }
 }
@@ -124,36 +127,40 @@ mod test {
 
     #[test]
     fn the_first_missing_step_is_named() {
-        let state = |change: fn(&mut Signs)| {
-            let mut signs = Signs::default();
-            change(&mut signs);
-            signs.report().state()
+        let state = |change: fn(&mut BootEvidence)| {
+            let mut evidence = BootEvidence::default();
+            change(&mut evidence);
+            evidence.report().state()
         };
-        let bios = |signs: &mut Signs| signs.screen = Some("No bootable device.".into());
+        let bios =
+            |evidence: &mut BootEvidence| evidence.screen = Some("No bootable device.".into());
         assert_eq!(state(bios), BootState::NoBootableDisk);
-        let uefi = |signs: &mut Signs| {
-            signs.screen = Some(String::new());
-            signs.console = b"UEFI Interactive Shell v2.2".into();
+        let uefi = |evidence: &mut BootEvidence| {
+            evidence.screen = Some(String::new());
+            evidence.console = b"UEFI Interactive Shell v2.2".into();
         };
         assert_eq!(state(uefi), BootState::NoBootableDisk);
         assert_eq!(
-            state(|signs| signs.screen = Some("grub>".into())),
+            state(|evidence| evidence.screen = Some("grub>".into())),
             BootState::Firmware
         );
         assert_eq!(state(|_| {}), BootState::NoDhcp);
         assert_eq!(
-            state(|signs| signs.has_asked_dhcp = true),
+            state(|evidence| evidence.has_asked_dhcp = true),
             BootState::NoCloudInit
         );
         assert_eq!(
-            state(|signs| signs.is_ssh_open = Some(false)),
+            state(|evidence| evidence.is_ssh_open = Some(false)),
             BootState::NoCloudInit
         );
-        let configured = |signs: &mut Signs| {
-            signs.is_ssh_open = Some(false);
-            signs.console = b"Cloud-init v. 22.4.2 running 'init'".into();
+        let configured = |evidence: &mut BootEvidence| {
+            evidence.is_ssh_open = Some(false);
+            evidence.console = b"Cloud-init v. 22.4.2 running 'init'".into();
         };
         assert_eq!(state(configured), BootState::NoSsh);
-        assert_eq!(state(|signs| signs.is_ssh_open = Some(true)), BootState::Up);
+        assert_eq!(
+            state(|evidence| evidence.is_ssh_open = Some(true)),
+            BootState::Up
+        );
     }
 }

@@ -56,8 +56,8 @@ impl LocalDriver {
             .await
     }
 
-    /// Gives up before the host's disk is full. The size of a Ceph image's data is not known ahead,
-    /// and guests write meanwhile.
+    /// Copies disks at one instant, and gives up before the host's disk is full. The space cannot
+    /// be checked ahead: the size of a Ceph image's data is unknown, and guests write meanwhile.
     pub(super) async fn copy_for_backup(
         &self,
         ids: &[DiskId],
@@ -67,7 +67,7 @@ impl LocalDriver {
             DiskId::Volume(id) => Some(self.host.volumes.desired(id)?.user.as_ref()?.instance),
         });
         let _awake = self.hold_any(user, COPY).await?;
-        let full = async {
+        let until_disk_is_full = async {
             loop {
                 tokio::time::sleep(SPACE_POLL).await;
                 if self.host.volumes.check_space(0).is_err() {
@@ -77,14 +77,17 @@ impl LocalDriver {
         };
         tokio::select! {
             copied = self.copy_together(ids) => copied,
-            error = full => Err(error),
+            error = until_disk_is_full => Err(error),
         }
     }
 
+    /// Copies the disks of one instance, or a single volume that is attached to none.
     async fn copy_together(&self, ids: &[DiskId]) -> Result<(Vec<File>, DiskUse), DriverError> {
+        // In `disks`, `None` is the instance's own disk. In `users`, it is a detached volume's
+        // user.
         let mut disks = Vec::new();
         let mut users = BTreeSet::new();
-        let mut turns = Vec::new();
+        let mut volume_locks = Vec::new();
         // A volume is in one backup at a time, so the order of these locks does not matter.
         for id in ids {
             let id = match *id {
@@ -95,8 +98,8 @@ impl LocalDriver {
                 }
                 DiskId::Volume(id) => id,
             };
-            let (spec, turn) = self.lock_synced(id).await?;
-            turns.push(turn);
+            let (spec, volume_lock) = self.lock_synced(id).await?;
+            volume_locks.push(volume_lock);
             match self.host.volumes.disk(&spec) {
                 Some(disk) => {
                     let instance = disk.user.instance;
@@ -107,6 +110,7 @@ impl LocalDriver {
                 None => drop(users.insert(None)),
             }
         }
+        // All disks must have one and the same user.
         let [Some((instance, epoch))] = Vec::from_iter(users)[..] else {
             let cause = "a volume has left the instance meanwhile; try again";
             return Err(DriverError::host(STEP, cause));
@@ -118,27 +122,25 @@ impl LocalDriver {
             .await
     }
 
+    /// Copies a volume that no guest writes to.
     async fn copy_detached(&self, spec: &VolumeSpec) -> Result<(Vec<File>, DiskUse), DriverError> {
         let volumes = &self.host.volumes;
         let id = spec.id;
-        // The storage task closes the image again, because it finds a daemon without a user.
-        if spec.is_ceph
-            && !self
-                .host
-                .ceph()
-                .open(spec, Export::File)
-                .await
-                .map_err(fault(STEP))?
-        {
-            return Err(DriverError::host(STEP, "its Ceph image is missing"));
+        if spec.is_ceph {
+            // The storage task closes the image again, because it finds a daemon without a user.
+            let opened = self.host.ceph().open(spec, Export::File).await;
+            let has_contents = opened.map_err(fault(STEP))?;
+            if !has_contents {
+                return Err(DriverError::host(STEP, "its Ceph image is missing"));
+            }
         }
         let local = (!spec.is_ceph).then(|| volumes.file(id));
         volumes.check_space_for(local).map_err(fault(STEP))?;
         let path = volumes.file(id);
-        let to = volumes.scratch().map_err(fault(STEP))?;
+        let target = volumes.scratch().map_err(fault(STEP))?;
         let copying = host::cancellable(move |is_over| {
-            copy(&File::open(path)?, &to, is_over)?;
-            Ok((vec![to], DiskUse::Off))
+            copy(&File::open(path)?, &target, is_over)?;
+            Ok((vec![target], DiskUse::Off))
         });
         copying.await.map_err(fault(STEP))
     }

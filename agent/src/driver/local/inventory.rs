@@ -15,10 +15,10 @@ use crate::sandbox::record;
 const STEP: &str = "list disks";
 
 /// Describes an instance as it is outside a rescue. Only `is_in_full` adds keys and user-data.
-fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
-    if let Some(own) = spec.media.and_then(|media| media.rescue) {
-        spec.hardware = own.hardware;
-        spec.user_data = own.user_data;
+fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
+    if let Some(original) = spec.media.and_then(|media| media.rescue) {
+        spec.hardware = original.hardware;
+        spec.user_data = original.user_data;
     }
     let private = is_in_full.then_some((spec.authorized_keys, spec.user_data));
     let (authorized_keys, user_data) = private.unwrap_or_default();
@@ -57,20 +57,25 @@ impl LocalDriver {
         let host = self.host.clone();
         let listing = crate::host::blocking(move || {
             let mut inventory = Inventory::default();
-            for id in record::list(&host.config.instances_dir)?.0 {
+            let (instances, _foreign) = record::list(&host.config.instances_dir)?;
+            for id in instances {
                 if let Some(record) = host
                     .directory(id)
                     .read()?
                     .filter(|record| !record.is_incoming)
                 {
+                    // A sleeping VM has no process, only its saved memory, and counts as running.
                     let is_running = !host.cgroups.processes(&id.hex())?.is_empty()
                         || memory_file(&host.directory(id)).exists();
-                    inventory
-                        .instances
-                        .push(held(record.spec, is_running, in_full == Some(id)));
+                    inventory.instances.push(describe_instance(
+                        record.spec,
+                        is_running,
+                        in_full == Some(id),
+                    ));
                 }
             }
             for id in host.volumes.with_extension("raw")? {
+                // The file of an open Ceph image is no local volume.
                 if host.ceph().has_daemon(id) {
                     continue;
                 }

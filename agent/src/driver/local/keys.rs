@@ -16,31 +16,32 @@ use crate::sleep::Cause;
 /// The script prints two lines at most. The guest controls how much actually comes.
 const OUTPUT_BYTES_MAX: u64 = 4096;
 
-async fn read(from: pipe::Receiver) -> std::io::Result<String> {
+async fn read_output(from: pipe::Receiver) -> std::io::Result<String> {
     let mut bytes = Vec::new();
     from.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 impl LocalDriver {
+    /// Records the keys, and installs them in the guest unless it is a sleeping VM.
     pub(super) async fn update_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
         self.record_keys(spec)
             .await
             .map_err(|error| error.to_string())?;
-        let sleeper = self
+        let suspended = self
             .sleepers
             .get(spec.instance)
             .filter(|sleeper| sleeper.borrow().is_suspended);
-        if sleeper
+        let has_current_keys = suspended
             .as_ref()
-            .is_some_and(|sleeper| sleeper.borrow().journal.keys_version == spec.login.version)
-        {
+            .is_some_and(|sleeper| sleeper.borrow().journal.keys_version == spec.login.version);
+        if has_current_keys {
             return Ok(KeysInstalled::Finally);
         }
         // A VM's wake updates the keys. A frozen container accepts connections, so it cannot wait
         // for its wake.
         let _awake = match super::sleep::is_vm(spec) {
-            true if sleeper.is_some() => return Err(crate::sleep::KEYS_WAIT.to_owned()),
+            true if suspended.is_some() => return Err(crate::sleep::KEYS_WAIT.to_owned()),
             true => None,
             false => Some(
                 self.sleepers
@@ -70,7 +71,7 @@ impl LocalDriver {
         if record.spec.epoch != spec.epoch || directory.is_removing() {
             return Err(DriverError::Absent(spec.instance));
         }
-        // The two systems have different users.
+        // A rescue system and the VM's own system have different login users.
         if record.spec.rescue() != spec.rescue() {
             return Err(DriverError::host("update keys", "it must reboot first"));
         }
@@ -89,6 +90,8 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// Runs the key script in the guest. If that fails in a VM, it tries the guest agent's own
+    /// commands for keys.
     pub(super) async fn install_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
         let installed = match self.run_script(spec).await {
             Err(problem) if super::sleep::is_vm(spec) => {
@@ -112,6 +115,7 @@ impl LocalDriver {
         Ok(installed)
     }
 
+    /// Pipes the key script into a shell in the guest, and checks the confirmation that it prints.
     async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
         let shell = ExecCommand {
             arguments: vec!["sh".to_owned()],
@@ -126,8 +130,8 @@ impl LocalDriver {
         let write = async move { input.write_all(script.as_bytes()).await };
         let (written, output, errors, ended) = tokio::join!(
             write,
-            read(running.output),
-            read(running.errors),
+            read_output(running.output),
+            read_output(running.errors),
             running.ended
         );
         let code = ended.map_err(|failed| failed.reason)?;

@@ -16,6 +16,10 @@ use crate::network::tenant::tap_name;
 
 /// QEMU answers within milliseconds, unless its disk is stuck.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
+/// In `/proc/net/dev`, this many counters lie between the bytes received and the bytes sent.
+const COLUMNS_BEFORE_SENT: usize = 7;
 
 /// Parses `/proc/net/dev` into the bytes that each device has sent and received.
 fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
@@ -23,7 +27,7 @@ fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
         let (name, numbers) = line.split_once(':')?;
         let mut numbers = numbers.split_whitespace().map(|number| number.parse().ok());
         let received = numbers.next()??;
-        let sent = numbers.nth(7)??;
+        let sent = numbers.nth(COLUMNS_BEFORE_SENT)??;
         Some((name.trim().to_owned(), [sent, received]))
     })
 }
@@ -35,11 +39,12 @@ impl LocalDriver {
             .values()
             .map(|guest| guest.port.network_number)
             .collect();
-        let mut ports = BTreeMap::new();
+        let mut traffic_by_device = BTreeMap::new();
+        // Each network has its own namespace, whose devices include the guests' taps.
         for number in networks {
             let read = || std::fs::read_to_string("/proc/thread-self/net/dev");
             match self.host.networks.namespace(number).run(read).await {
-                Ok(text) => ports.extend(traffic(&text)),
+                Ok(text) => traffic_by_device.extend(traffic(&text)),
                 Err(error) => tracing::debug!(number, %error, "cannot measure a network"),
             }
         }
@@ -49,7 +54,7 @@ impl LocalDriver {
             });
             let counters = Counters {
                 // What the host's end sends, the guest receives.
-                network_bytes: ports.get(&tap_name(spec.instance)).copied(),
+                network_bytes: traffic_by_device.get(&tap_name(spec.instance)).copied(),
                 ..measured.ok()??
             };
             Some((spec.instance, counters))
@@ -86,7 +91,7 @@ impl LocalDriver {
             disk_used_bytes: match spec.root_volume {
                 // RBD does not track it without its exclusive lock.
                 Some(id) if self.host.ceph().has_daemon(id) => 0,
-                _ => runtime.disk_file(spec).metadata()?.blocks() * 512,
+                _ => runtime.disk_file(spec).metadata()?.blocks() * BLOCK_BYTES,
             },
             disk_bytes: disk_bytes.ok().flatten(),
             network_bytes: None,

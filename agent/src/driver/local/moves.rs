@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nube_os::durable;
@@ -31,6 +30,10 @@ use crate::volume::{Disk, Facts, Sources, VolumeSpec};
 const STEP: &str = "move";
 /// A target that fails closes the connections. Its report has the cause, and should arrive first.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
+/// A received file may have twice the size of the largest disk.
+const FILE_BYTES_MAX: u64 = 2 * (DISK_MIB_MAX << 20);
 
 /// The first message of a cold move.
 #[derive(Serialize, Deserialize)]
@@ -74,6 +77,7 @@ impl LocalDriver {
             .collect()
     }
 
+    /// Returns the record and the process of an instance that runs on this host.
     async fn running(
         &self,
         instance: Option<InstanceId>,
@@ -109,6 +113,7 @@ impl LocalDriver {
                     .await
             }
             (None, false) => {
+                // A moving instance must have a valid specification. A lone volume needs none.
                 move_spec.instance.map(|_| guest(move_spec)).transpose()?;
                 self.send_files(move_spec, &target, progress)
                     .await
@@ -121,6 +126,8 @@ impl LocalDriver {
         }
     }
 
+    /// The source's side of a cold move. It sends the offer and then each file. The target
+    /// acknowledges each of them with an empty message, and the whole with a last one.
     async fn send_files(
         &self,
         move_spec: &MoveSpec,
@@ -148,7 +155,7 @@ impl LocalDriver {
         let sizes = files
             .iter()
             .flatten()
-            .map(|file| Ok(file.metadata()?.blocks() * 512));
+            .map(|file| Ok(file.metadata()?.blocks() * BLOCK_BYTES));
         let tpm_state = move_spec
             .instance
             .map(|id| tpm::read(&self.host.directory(id)));
@@ -167,8 +174,8 @@ impl LocalDriver {
             let progress = Arc::clone(progress);
             let sending = host::cancellable(move |is_over| {
                 disk::wait_until_free(&file)?;
-                let sent = |bytes| _ = progress.0.fetch_add(bytes, Ordering::Relaxed);
-                sparse::pack(&file, &mut to, sent, is_over).map(|()| to.into_inner())
+                let count_sent = |bytes| progress.add(bytes);
+                sparse::pack(&file, &mut to, count_sent, is_over).map(|()| to.into_inner())
             });
             link = sending.await?;
             // The target reads nothing while it syncs, and TCP would time out on more data.
@@ -193,6 +200,7 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// The target's side of a cold move; see [`Self::send_files`].
     async fn receive_files(
         &self,
         move_spec: &MoveSpec,
@@ -226,12 +234,13 @@ impl LocalDriver {
             let mut from = SyncIoBridge::new(link);
             let receiving = host::cancellable(move |is_over| {
                 let unpack = |file: &mut File| {
-                    sparse::unpack(&mut from, file, DISK_MIB_MAX << 21, is_over)?;
+                    sparse::unpack(&mut from, file, FILE_BYTES_MAX, is_over)?;
                     // After an abort, the file must not appear once the target has cleaned up.
                     file.sync_all()?;
-                    (!is_over())
-                        .then_some(())
-                        .ok_or_else(|| io::ErrorKind::Interrupted.into())
+                    match is_over() {
+                        true => Err(io::Error::from(io::ErrorKind::Interrupted)),
+                        false => Ok(()),
+                    }
                 };
                 durable::write_with(&path, 0o600, unpack).map(|()| from.into_inner())
             });
@@ -244,6 +253,7 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// The target's side of a live move.
     async fn receive_live(
         &self,
         move_spec: &MoveSpec,
@@ -257,6 +267,7 @@ impl LocalDriver {
             .volumes
             .check_space(offer.used_bytes)
             .map_err(fault(STEP))?;
+        // Create the instance, and get its images and volumes.
         let mut spec = guest(move_spec)?.clone();
         spec.disk_mib = spec.disk_mib.min(offer.disk_mib);
         self.prepare_arrival(&spec, sources).await?;
@@ -270,6 +281,7 @@ impl LocalDriver {
         for disk in &disks {
             self.prepare_volume(disk).await.map_err(fault(STEP))?;
         }
+        // Start the QEMU that waits for the guest's state, and then receive that state.
         let lock = Arc::new(self.slot(spec.instance).await);
         let record = self.record(spec.instance)?;
         let context = self.context(&spec);
@@ -313,7 +325,7 @@ impl LocalDriver {
         volumes.keep(spec.id)
     }
 
-    /// Returns `None` if the host has nothing of the instance.
+    /// Returns the record of the moving instance, or `None` if this host has nothing of it.
     fn arrived(&self, instance: Option<InstanceId>) -> Result<Option<Record>, DriverError> {
         match instance.map(|instance| self.record(instance)).transpose() {
             Err(DriverError::Absent(_)) => Ok(None),
@@ -360,6 +372,7 @@ impl Storage for LocalDriver {
         let is_here = |volume: &Arc<VolumeSpec>| {
             !volume.is_ceph && self.host.volumes.file(volume.id).exists()
         };
+        // A transfer cannot be continued, and only an earlier attempt can have left these.
         if self.arrived(move_spec.instance)?.is_some() || move_spec.volumes.iter().any(is_here) {
             return Err(DriverError::host(
                 STEP,

@@ -20,6 +20,7 @@ const SCREEN: &str = "open screen";
 const CD: &str = "change CD";
 
 impl LocalDriver {
+    /// Returns the QMP connection of a running VM. `step` names the operation in errors.
     async fn control(
         &self,
         instance: InstanceId,
@@ -86,6 +87,7 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// Fetches the disc for one drive, changes it in QEMU, and records the change.
     async fn sync_disc(
         &self,
         spec: &GuestSpec,
@@ -102,7 +104,7 @@ impl LocalDriver {
         }
         let changed = cd::change(&*self.control(spec.instance, CD).await?, drive, disc).await;
         changed.map_err(|error| DriverError::host(CD, error))?;
-        // A wake starts its QEMU from the record.
+        // The record must have the new disc, because a wake starts its QEMU from the record.
         let _slot = self.slot(spec.instance).await;
         let mut record = self.record(spec.instance)?;
         if record.spec.disc(drive) == spec.disc(drive) {

@@ -41,7 +41,7 @@ impl LocalDriver {
             }
             // Only the old record names the old port, so remove the port first.
             if before.spec.port != spec.port {
-                slot.standing = None;
+                slot.provisioned = None;
                 self.host
                     .networks
                     .remove(spec.instance, &before.spec.port, &self.host.guests)
@@ -56,11 +56,13 @@ impl LocalDriver {
         }
         let runtime = self.runtime(spec);
         if spec.root_volume.is_some() {
-            return self.stand(&mut slot, &record).await;
+            return self.provision(&mut slot, &record).await;
         }
         // Both are awaited even if one fails, so that no network is left half made.
-        let (disk, port) =
-            tokio::join!(runtime.create_disk(&record), self.stand(&mut slot, &record));
+        let (disk, port) = tokio::join!(
+            runtime.create_disk(&record),
+            self.provision(&mut slot, &record)
+        );
         disk.and(port)?;
         // Last, so that the previous placement's disk survives if this one fails.
         directory
@@ -108,9 +110,13 @@ impl LocalDriver {
         Ok(uid)
     }
 
-    /// Creates the cgroup and the port, once per record while this agent runs.
-    pub(super) async fn stand(&self, slot: &mut Slot, record: &Record) -> Result<(), DriverError> {
-        if slot.standing.as_ref() == Some(record) {
+    /// Creates the cgroup and the port. It does so once for each record while this agent runs.
+    pub(super) async fn provision(
+        &self,
+        slot: &mut Slot,
+        record: &Record,
+    ) -> Result<(), DriverError> {
+        if slot.provisioned.as_ref() == Some(record) {
             return Ok(());
         }
         let spec = &record.spec;
@@ -120,7 +126,7 @@ impl LocalDriver {
             .ensure(&spec.instance.hex(), &runtime.limits(spec))
             .map_err(|error| DriverError::host("create cgroup", error))?;
         runtime.create_port(spec).await?;
-        slot.standing = Some(record.clone());
+        slot.provisioned = Some(record.clone());
         Ok(())
     }
 }

@@ -19,22 +19,16 @@ use crate::sandbox::record;
 use crate::sandbox::record::Record;
 use crate::volume::ceph;
 
+/// Returns the uid of each instance that has a record.
 pub(super) fn held_uids(instances: &std::path::Path) -> io::Result<BTreeMap<InstanceId, u32>> {
-    // A record that cannot be read is reported by `recover`.
-    let uid = |id| {
-        Some((
-            id,
-            record::Directory::for_instance(instances, id)
-                .read()
-                .ok()??
-                .uid,
-        ))
+    let with_uid = |id| {
+        let directory = record::Directory::for_instance(instances, id);
+        // A record that cannot be read is reported by `recover`.
+        let record = directory.read().ok().flatten()?;
+        Some((id, record.uid))
     };
-    Ok(record::list(instances)?
-        .0
-        .into_iter()
-        .filter_map(uid)
-        .collect())
+    let (ids, _foreign) = record::list(instances)?;
+    Ok(ids.into_iter().filter_map(with_uid).collect())
 }
 
 fn fault(error: io::Error) -> DriverError {
@@ -65,18 +59,21 @@ impl LocalDriver {
         // This comes after the removals, so that their processes are not listed.
         let mut by_uid = process::by_uid(&self.uids).map_err(fault)?;
         let mut recovered = Vec::new();
-        let mut running: BTreeMap<u32, Vec<(InstanceId, PortSpec)>> = BTreeMap::new();
+        let mut ports_by_network: BTreeMap<u32, Vec<(InstanceId, PortSpec)>> = BTreeMap::new();
         for record in &records {
             let pids = by_uid.remove(&record.uid).unwrap_or_default();
             let found = self.recover_one(record, &pids).await?;
             if matches!(found, Recovered::Running(..)) {
-                let port = (record.spec.instance, record.spec.port.clone());
-                running.entry(port.1.network_number).or_default().push(port);
+                let port = record.spec.port.clone();
+                let ports = ports_by_network.entry(port.network_number).or_default();
+                ports.push((record.spec.instance, port));
             }
             // The storage task finishes or discards one that is still arriving.
             recovered.extend((!record.is_incoming).then_some(found));
         }
-        self.repair(&running, &records, &mut unexplained).await?;
+        self.repair(&ports_by_network, &records, &mut unexplained)
+            .await?;
+        // The remaining processes and cgroups belong to no record.
         for (uid, pids) in by_uid {
             unexplained.push(format!("processes {pids:?} of uid {uid}"));
         }
@@ -111,22 +108,22 @@ impl LocalDriver {
         })
     }
 
-    /// Reapplies the ports of running instances, network by network. The rules may have changed
-    /// with the agent's version, or a crash may have left them incomplete.
+    /// Reapplies the ports and cgroup limits of running instances, and sweeps unused networks. The
+    /// rules may have changed with the agent's version, or a crash may have left them incomplete.
     async fn repair(
         &self,
-        running: &BTreeMap<u32, Vec<(InstanceId, PortSpec)>>,
+        ports_by_network: &BTreeMap<u32, Vec<(InstanceId, PortSpec)>>,
         records: &[Record],
         unexplained: &mut Vec<String>,
     ) -> Result<(), DriverError> {
-        for ports in running.values() {
+        for ports in ports_by_network.values() {
             if let Err(error) = self.host.networks.ensure(ports).await {
                 // The instances keep running, and the operator gets the error.
                 unexplained.push(error.to_string());
             }
         }
         for record in records {
-            let ports = running.get(&record.spec.port.network_number);
+            let ports = ports_by_network.get(&record.spec.port.network_number);
             let runs = |(instance, _): &(InstanceId, PortSpec)| *instance == record.spec.instance;
             if ports.is_some_and(|ports| ports.iter().any(runs)) {
                 self.host
@@ -137,18 +134,24 @@ impl LocalDriver {
                     )
                     .map_err(fault)?;
                 let mut slot = self.slot(record.spec.instance).await;
-                slot.standing = Some(record.clone());
+                slot.provisioned = Some(record.clone());
                 self.host.guests.insert(&record.spec);
                 if let Some(live) = &slot.live {
                     self.host.guests.started(record.spec.instance, &live.run);
                 }
             }
         }
-        let wanted = records
+        let used_networks = records
             .iter()
             .map(|record| record.spec.port.network_number)
             .collect();
-        unexplained.extend(self.host.networks.sweep(&wanted).await.map_err(fault)?);
+        unexplained.extend(
+            self.host
+                .networks
+                .sweep(&used_networks)
+                .await
+                .map_err(fault)?,
+        );
         debug_assert!(
             lock(&self.held_uids).len() >= records.len(),
             "uids are held"

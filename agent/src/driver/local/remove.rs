@@ -14,6 +14,7 @@ impl LocalDriver {
         let mut slot = self.slot(instance).await;
         let directory = self.host.directory(instance);
         let record = directory.read();
+        // Without a record, only files can exist. An unreadable record may describe anything.
         if !matches!(record, Ok(None)) {
             directory
                 .mark_removing()

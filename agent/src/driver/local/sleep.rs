@@ -71,7 +71,7 @@ fn traffic_of(status: &Status, frame: &[u8], port: &PortSpec) -> Option<Traffic>
 struct HeldFrames {
     capture: Capture,
     port: PortSpec,
-    read: Vec<Vec<u8>>,
+    frames: Vec<Vec<u8>>,
 }
 
 impl HeldFrames {
@@ -85,10 +85,10 @@ impl HeldFrames {
             let Some(traffic) = traffic_of(&sleeper.borrow(), &frame, &self.port) else {
                 continue;
             };
-            if self.read.len() == QUIET_FRAMES_MAX {
-                self.read.remove(0);
+            if self.frames.len() == QUIET_FRAMES_MAX {
+                self.frames.remove(0);
             }
-            self.read.push(frame);
+            self.frames.push(frame);
             if traffic.wakes {
                 return Cause::Traffic(traffic.text);
             }
@@ -96,7 +96,7 @@ impl HeldFrames {
     }
 
     fn replay(&mut self) {
-        if let Err(error) = self.capture.replay(std::mem::take(&mut self.read)) {
+        if let Err(error) = self.capture.replay(std::mem::take(&mut self.frames)) {
             tracing::warn!(%error, "a frame that was held for a sleeping VM is lost");
         }
     }
@@ -110,6 +110,7 @@ struct SleepTask<'a> {
 }
 
 impl SleepTask<'_> {
+    /// Opens a packet socket on the instance's tap; see [`capture::open`].
     async fn capture(&self, port: &PortSpec, is_sample: bool) -> io::Result<socket2::Socket> {
         let name = tap_name(self.id);
         let networks = &self.driver.host.networks;
@@ -123,7 +124,7 @@ impl SleepTask<'_> {
         Ok(HeldFrames {
             capture: Capture::new(self.capture(port, false).await?)?,
             port: port.clone(),
-            read: Vec::new(),
+            frames: Vec::new(),
         })
     }
 
@@ -141,12 +142,14 @@ impl SleepTask<'_> {
         let write_lock = &WRITE_LOCKS[(self.id.0 % WRITE_LOCK_COUNT as u64) as usize];
         let stored = host::blocking(move || {
             let _guard = lock(write_lock);
+            // Returning `false` changes the flag without waking the subscribers.
             let set_dirty = |is_dirty| {
                 status.send_if_modified(|status| {
                     status.is_dirty = is_dirty;
                     false
                 })
             };
+            // The flag is cleared before the read, so that a later change sets it again.
             set_dirty(false);
             let bytes = serde_json::to_vec(&status.borrow().journal)?;
             durable::replace(&path, &bytes, 0o600).inspect_err(|_| _ = set_dirty(true))
@@ -183,6 +186,7 @@ impl SleepTask<'_> {
     /// Adds a wake to the journal in memory. `problem` is empty unless the wake went wrong.
     fn journal_awake(&self, cause: &Cause, problem: String) {
         self.status.send_modify(|status| {
+            // A brief wake is only for the host's work, and the instance sleeps again afterwards.
             let is_brief =
                 cause.is_work() && status.journal.request() != Some(false) && problem.is_empty();
             status.journal.answer(false, now_ms(), |entry| {
@@ -229,6 +233,7 @@ impl SleepTask<'_> {
         unless_absent(self.driver.host.cgroups.set_frozen(&self.id.hex(), false))
     }
 
+    /// Alternates between the two phases for as long as the instance exists.
     async fn run(self) {
         self.finish_adopted_wake().await;
         loop {
@@ -295,7 +300,7 @@ impl LocalDriver {
         }
     }
 
-    /// Reserves an instance's memory. A VM that has slept may find its memory taken.
+    /// Reserves an instance's memory. Only one that can sleep is refused if too little is free.
     pub(super) fn reserve(&self, spec: &GuestSpec) -> io::Result<()> {
         let mut reservations = lock(&self.reserved_mib);
         let mib = spec.memory_mib;
@@ -303,10 +308,8 @@ impl LocalDriver {
             .memory_mib
             .load(Ordering::Relaxed)
             .saturating_sub(reservations.values().sum());
-        if mib > free_mib
-            && !reservations.contains_key(&spec.instance)
-            && self.sleepers.get(spec.instance).is_some()
-        {
+        let lacks_memory = mib > free_mib && !reservations.contains_key(&spec.instance);
+        if lacks_memory && self.sleepers.get(spec.instance).is_some() {
             return Err(io::Error::other(format!(
                 "its host has no {mib} MiB of memory free, until another instance there sleeps or leaves"
             )));
@@ -388,6 +391,7 @@ impl LocalDriver {
         if task.is_asleep() && is_vm(&record.spec) {
             self.end_processes(slot, id, Some(record.uid)).await?;
             lock(&self.reserved_mib).remove(&id);
+            // A sleeping VM has no process, but the reconciler needs a run for it.
             slot.continues = Some(Run {
                 host_boot_id: "asleep".to_owned(),
                 pid: 0,
@@ -405,6 +409,7 @@ impl LocalDriver {
         }
         task.try_store(slot).await;
         let run = self.adopt(slot, record, pids).await?;
+        // Saved memory beside an awake journal means that a wake or a save was interrupted.
         if save::memory_file(&directory).exists() && !task.adopt_wake(slot, record).await {
             task.cancel_save(slot).await;
         }

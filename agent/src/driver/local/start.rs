@@ -37,6 +37,7 @@ impl LocalDriver {
         self.boot(slot, &record).await
     }
 
+    /// Starts a new process for the instance, with its volumes.
     pub(super) async fn boot(
         &self,
         mut slot: OwnedMutexGuard<Slot>,
@@ -44,7 +45,7 @@ impl LocalDriver {
     ) -> Result<Run, DriverError> {
         let instance = record.spec.instance;
         self.reserve(&record.spec).map_err(fault("start"))?;
-        self.stand(&mut slot, record).await?;
+        self.provision(&mut slot, record).await?;
         let disks = self.host.volumes.disks_of(instance)?;
         let root = disks.iter().find(|disk| disk.user.slot.is_none());
         if root.map(|disk| disk.spec.id) != record.spec.root_volume {
@@ -53,6 +54,7 @@ impl LocalDriver {
                 "its root volume is not attached",
             ));
         }
+        // The file system of a volume grows now, while nothing has it mounted.
         for disk in disks
             .iter()
             .filter(|disk| disk.spec.content != VolumeContent::Block)
@@ -63,6 +65,7 @@ impl LocalDriver {
         }
         let mut context = self.context(&record.spec);
         context.continues = slot.continues.take();
+        // The runtime shares the lock during the start, so that blocking work can keep it.
         let lock = Arc::new(slot);
         let live = self
             .runtime(&record.spec)
@@ -82,7 +85,8 @@ impl LocalDriver {
         Ok(live.run.clone())
     }
 
-    /// `pids` are candidates besides the processes in the instance's cgroup.
+    /// Looks for the instance's main process, and watches it if there is one. `pids` are candidates
+    /// besides the processes in the instance's cgroup.
     pub(super) async fn adopt(
         &self,
         slot: &mut Slot,
@@ -110,6 +114,7 @@ impl LocalDriver {
                 return Ok(Some(slot.live.insert(live).run.clone()));
             }
         }
+        // No VM runs, so its TPM emulator must not be left over.
         tpm::stop(&self.host, record)
             .await
             .map_err(fault("adopt"))?;

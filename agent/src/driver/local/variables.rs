@@ -73,6 +73,7 @@ impl LocalDriver {
             .desired(id)
             .and_then(|spec| spec.user.clone());
         let facts = self.host.volumes.facts(id);
+        // The larger the state, the longer the pause until it is read again.
         let pause_s =
             (facts.uefi_variables.len() + facts.tpm_state.len()) as u64 / BYTES_PER_SECOND;
         let is_due = facts

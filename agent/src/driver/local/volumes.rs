@@ -28,6 +28,7 @@ const SYNC_MAX: Duration = Duration::from_secs(60);
 /// The longest time from the end of a process's control channel to its exit.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
+/// Returns how a Ceph volume is offered to this user.
 pub(super) fn export(spec: &VolumeSpec, user: &User) -> Export {
     match spec.is_served() {
         true => Export::Socket {
@@ -39,12 +40,14 @@ pub(super) fn export(spec: &VolumeSpec, user: &User) -> Export {
 }
 
 impl LocalDriver {
+    /// Brings a volume to its desired state, and attaches it if its user runs.
     pub(super) async fn sync(
         &self,
         spec: &Arc<VolumeSpec>,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
         let volumes = &self.host.volumes;
+        // Wake the old and the new user, unless one sleeps with the volume already as desired.
         let mut awake = Vec::new();
         for user in volumes
             .holder(spec.id)
@@ -57,7 +60,7 @@ impl LocalDriver {
                 awake.push(self.sleepers.hold(user.instance, CHANGE).await?);
             }
         }
-        let _turn = volumes.lock(spec.id).await;
+        let _volume_lock = volumes.lock(spec.id).await;
         let provided = self.provide(spec, sources).await;
         volumes.set_ready(
             spec,
@@ -76,8 +79,11 @@ impl LocalDriver {
                 .await;
         }
         if spec.content != VolumeContent::Block {
-            let growing =
-                host::blocking(move || (grow::resting(&disk.file, disk.spec.size_mib), slot).0);
+            let growing = host::blocking(move || {
+                // The instance stays locked during the work, even if the caller stops waiting.
+                let _slot = slot;
+                grow::resting(&disk.file, disk.spec.size_mib)
+            });
             growing.await.map_err(fault("grow volume"))?;
         }
         Ok(())
@@ -107,6 +113,8 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// Returns whether a Ceph volume lacks the daemon that its user needs, or has one without a
+    /// user.
     pub(super) fn needs_sync(&self, spec: &VolumeSpec) -> bool {
         let ceph = self.host.ceph();
         spec.is_ceph
@@ -141,6 +149,8 @@ impl LocalDriver {
         ))
     }
 
+    /// Takes the volume from an outdated holder. Then it closes or destroys a volume without a
+    /// user, or opens it for its user, which creates it if it has no contents yet.
     async fn provide(
         &self,
         spec: &Arc<VolumeSpec>,
@@ -184,7 +194,8 @@ impl LocalDriver {
         Ok(())
     }
 
-    /// False if it has no contents yet. A file system grows later, because that may need its guest.
+    /// Opens a Ceph image, or lengthens a local file to the desired size. Returns false if the
+    /// volume has no contents yet. A file system grows later, because that may need its guest.
     pub(super) async fn open_volume(&self, spec: &VolumeSpec, user: &User) -> io::Result<bool> {
         if spec.is_ceph {
             return self.host.ceph().open(spec, export(spec, user)).await;
@@ -202,7 +213,7 @@ impl LocalDriver {
         Ok(true)
     }
 
-    /// A crash leaves no volume, or a complete one.
+    /// Creates and fills the volume. A crash leaves no volume, or a complete one.
     async fn create_volume(
         &self,
         spec: &Arc<VolumeSpec>,
@@ -264,6 +275,7 @@ impl LocalDriver {
         let live = self.slot(holder.instance).await.running().cloned();
         match (live, holder.slot) {
             (None, _) => {}
+            // A root volume has no slot, and cannot be unplugged.
             (Some(_), None) => {
                 return Err(DriverError::host(
                     "detach volume",
@@ -284,7 +296,8 @@ impl LocalDriver {
             .map_err(fault("detach volume"))
     }
 
-    /// The kernel writes a container's file system back after its last mount is gone.
+    /// Waits until the volume's file is free. The kernel writes a container's file system back
+    /// after its last mount is gone.
     pub(super) async fn await_write_back(&self, id: VolumeId) -> io::Result<()> {
         let path = self.host.volumes.file(id);
         let freeing = host::blocking(move || match File::open(path) {

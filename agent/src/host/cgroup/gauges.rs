@@ -52,11 +52,17 @@ impl Cgroups {
     pub fn gauges(&self, instance: &str) -> Option<Gauges> {
         let trees = self.trees();
         let find = |wanted: &str| {
-            let tree = trees.iter().find(|(name, _)| *name == wanted)?;
-            Some(self.directory(tree.1, instance))
+            let (_, tree) = trees.iter().find(|(name, _)| *name == wanted)?;
+            Some(self.directory(tree, instance))
         };
         let is_unified = matches!(self.layout, Layout::Unified(_));
-        let directory_of = |controller| find(if is_unified { "" } else { controller });
+        let directory_of = |controller| {
+            find(if is_unified {
+                super::UNIFIED
+            } else {
+                controller
+            })
+        };
         Some(Gauges {
             is_unified,
             memory: directory_of("memory")?,
@@ -100,9 +106,9 @@ impl Gauges {
 impl Memory {
     fn parse(text: &str, is_unified: bool) -> Self {
         // In version 1, only the `total_` fields include descendants.
-        let part = |second: &str, first: &str| match is_unified {
-            true => field(text, second),
-            false => field(text, &format!("total_{first}")),
+        let part = |name_v2: &str, name_v1: &str| match is_unified {
+            true => field(text, name_v2),
+            false => field(text, &format!("total_{name_v1}")),
         };
         let same = |name: &str| part(name, name);
         Self {

@@ -21,6 +21,7 @@ pub struct Filled {
     sum: u64,
 }
 
+/// Sums the elements' hashes, so that the result can be updated one element at a time.
 fn sum(elements: &[Element]) -> u64 {
     let hash = |element: &Element| {
         let bytes: [u8; 32] = Sha256::digest(format!("{} {}", element.set, element.value)).into();
@@ -64,6 +65,7 @@ impl Filled {
     pub fn replace_rules(&mut self, rules: Table) -> Vec<Value> {
         let old = std::mem::replace(&mut self.rules, rules);
         let table = json!({ "family": old.family, "name": old.name });
+        // Flushing a table removes its rules, but neither its chains nor the elements of its sets.
         let mut commands = vec![json!({ "flush": { "table": table } })];
         for kind in ["map", "set"] {
             let small = names(&old, kind).filter(|name| !old.filled.contains(*name));
@@ -72,6 +74,7 @@ impl Filled {
         let obsolete =
             names(&old, "chain").filter(|name| names(&self.rules, "chain").all(|new| new != *name));
         commands.extend(obsolete.map(|name| self.command("delete", "chain", name)));
+        // Add everything of the new table, without the commands that recreate the table itself.
         let is_content =
             |command: &&Value| command["add"].is_object() && command["add"]["table"].is_null();
         commands.extend(self.rules.commands.iter().filter(is_content).cloned());
@@ -104,6 +107,7 @@ impl Filled {
         json!({ verb: { kind: { "family": family, "table": table, "name": name } } })
     }
 
+    /// Returns one command for each set that these elements belong to.
     fn elements(&self, verb: &str, elements: &[Element]) -> Vec<Value> {
         let mut by_set = BTreeMap::<&str, Vec<Value>>::new();
         for element in elements {

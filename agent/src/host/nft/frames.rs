@@ -21,6 +21,9 @@ use sha2::{Digest, Sha256};
 use super::Standing;
 use super::standing::refusal;
 use message::Batch;
+/// `NFT_META_PROTOCOL` and `NFT_META_L4PROTO`.
+const META_ETHERTYPE: u32 = 1;
+const META_IP_PROTOCOL: u32 = 16;
 
 /// The header from which an offset counts.
 #[derive(Debug, Clone, Copy)]
@@ -48,27 +51,27 @@ enum Subject {
 
 /// Matches the EtherType.
 pub fn protocol(number: u16) -> Question {
-    ask(Subject::Meta(1), &number.to_be_bytes())
+    condition(Subject::Meta(META_ETHERTYPE), &number.to_be_bytes())
 }
 
 /// Matches the IP protocol number.
 pub fn carries(number: u8) -> Question {
-    ask(Subject::Meta(16), &[number])
+    condition(Subject::Meta(META_IP_PROTOCOL), &[number])
 }
 
 /// Matches up to 16 bytes at an offset.
 pub fn holds(header: Header, offset: u32, bytes: &[u8]) -> Question {
-    ask(Subject::Bytes(header, offset), bytes)
+    condition(Subject::Bytes(header, offset), bytes)
 }
 
-pub fn not(question: Question) -> Question {
+pub fn not(condition: Question) -> Question {
     Question {
-        is_negated: !question.is_negated,
-        ..question
+        is_negated: !condition.is_negated,
+        ..condition
     }
 }
 
-fn ask(subject: Subject, value: &[u8]) -> Question {
+fn condition(subject: Subject, value: &[u8]) -> Question {
     Question {
         subject,
         is_negated: false,
@@ -78,38 +81,43 @@ fn ask(subject: Subject, value: &[u8]) -> Question {
 
 /// The rules of one device, in order. A frame that no rule accepts is dropped.
 #[derive(Debug, Default)]
-pub struct Frames(Vec<u8>, Vec<std::ops::Range<usize>>);
+pub struct Frames {
+    /// The encoded rules, one after the other.
+    bytes: Vec<u8>,
+    /// Where each rule is in `bytes`.
+    rules: Vec<std::ops::Range<usize>>,
+}
 
 impl Frames {
     /// Accepts frames that meet all conditions.
-    pub fn accept(&mut self, questions: impl IntoIterator<Item = Question>) {
-        self.rule(questions, true, None);
+    pub fn accept(&mut self, conditions: impl IntoIterator<Item = Question>) {
+        self.rule(conditions, true, None);
     }
 
     /// Drops frames that meet all conditions, without counting them.
-    pub fn ignore(&mut self, questions: impl IntoIterator<Item = Question>) {
-        self.rule(questions, false, None);
+    pub fn ignore(&mut self, conditions: impl IntoIterator<Item = Question>) {
+        self.rule(conditions, false, None);
     }
 
     /// Drops such frames and counts them. The reason is the comment that `nft` shows.
-    pub fn refuse(&mut self, reason: &'static str, questions: impl IntoIterator<Item = Question>) {
-        self.rule(questions, false, Some(reason));
+    pub fn refuse(&mut self, reason: &'static str, conditions: impl IntoIterator<Item = Question>) {
+        self.rule(conditions, false, Some(reason));
     }
 
     fn rule(
         &mut self,
-        questions: impl IntoIterator<Item = Question>,
+        conditions: impl IntoIterator<Item = Question>,
         is_accepted: bool,
         reason: Option<&str>,
     ) {
-        let begin = self.0.len();
-        message::rule(&mut self.0, questions, is_accepted, reason);
-        self.1.push(begin..self.0.len());
+        let begin = self.bytes.len();
+        message::rule(&mut self.bytes, conditions, is_accepted, reason);
+        self.rules.push(begin..self.bytes.len());
     }
 
     /// Installs the rules on an existing device.
     pub fn put(&self, table: &str, device: &str, standing: &Standing) -> io::Result<()> {
-        let digest: [u8; 32] = Sha256::digest(&self.0).into();
+        let digest: [u8; 32] = Sha256::digest(&self.bytes).into();
         let name = format!("{device}_{}", hex::encode(&digest[..4]));
         let before: Vec<&str> = chains(table, device, standing).collect();
         if before == [name.as_str()] {
@@ -118,8 +126,8 @@ impl Frames {
         let mut batch = Batch::begin(table);
         before.iter().for_each(|chain| batch.remove_chain(chain));
         batch.add_chain(&name, device);
-        for rule in &self.1 {
-            batch.add_rule(&name, &self.0[rule.clone()]);
+        for rule in &self.rules {
+            batch.add_rule(&name, &self.bytes[rule.clone()]);
         }
         send(&batch.end())
     }
@@ -142,11 +150,11 @@ fn chains<'a>(
     standing: &'a Standing,
 ) -> impl Iterator<Item = &'a str> {
     let chains = standing.chains("netdev", table);
-    let is_its = move |chain: &&str| {
+    let belongs_to_device = move |chain: &&str| {
         let rest = chain.strip_prefix(device);
         rest.is_some_and(|rest| rest.starts_with('_'))
     };
-    chains.filter(is_its)
+    chains.filter(belongs_to_device)
 }
 
 /// Applies a batch atomically, in the calling thread's namespace.
@@ -161,6 +169,7 @@ fn send(batch: &[u8]) -> io::Result<()> {
         _ if answer.message_type() != NLMSG_ERROR => {
             Err(io::Error::other("the packet filter gave no answer"))
         }
+        // An acknowledgement is an error message with the code 0.
         [0, 0, 0, 0, ..] => Ok(()),
         refused => Err(refusal(refused)),
     }

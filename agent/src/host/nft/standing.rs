@@ -19,6 +19,7 @@ const CHAIN_TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 /// Counts a chain's rules, and the jumps to it.
 const CHAIN_USE: u16 = 6;
+const NETLINK_HEADER_BYTES: usize = 16;
 /// `struct nfgenmsg`; its first byte is the family.
 const FAMILY_BYTES: usize = 4;
 /// A dump is repeated if another process changes the rules during it.
@@ -52,7 +53,7 @@ impl Standing {
 
     /// Returns `None` when the list changed meanwhile: parts of it may be missing.
     fn try_read() -> io::Result<Option<Self>> {
-        let mut request = [0; 16 + FAMILY_BYTES];
+        let mut request = [0; NETLINK_HEADER_BYTES + FAMILY_BYTES];
         let length = request.len();
         let mut header = NetlinkBuffer::new(&mut request[..]);
         header.set_length(u32::try_from(length).map_err(io::Error::other)?);
@@ -72,7 +73,7 @@ impl Standing {
                 match message.message_type() {
                     NLMSG_DONE => return Ok(is_whole.then_some(standing)),
                     NLMSG_ERROR => return Err(refusal(message.payload())),
-                    _ => standing.note(message.payload())?,
+                    _ => standing.add_chain(message.payload())?,
                 }
                 // Messages are aligned to four bytes.
                 let length = (message.length() as usize).next_multiple_of(4);
@@ -81,7 +82,8 @@ impl Standing {
         }
     }
 
-    fn note(&mut self, chain: &[u8]) -> io::Result<()> {
+    /// Adds the chain that one message of the dump describes.
+    fn add_chain(&mut self, chain: &[u8]) -> io::Result<()> {
         let family = chain.first().copied().unwrap_or_default();
         let family = FAMILIES.iter().find(|(number, _)| *number == family);
         let mut table = None;
@@ -102,6 +104,7 @@ impl Standing {
         }
         if let (Some((_, family)), Some(table), Some(name)) = (family, table, name) {
             let chains = self.0.entry(((*family).to_owned(), table));
+            // A mark without its rule shows that the table was flushed, so it does not count.
             let is_flushed = is_empty && name.starts_with(MARK_PREFIX);
             chains.or_default().extend((!is_flushed).then_some(name));
         }

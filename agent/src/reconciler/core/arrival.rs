@@ -22,12 +22,14 @@ pub struct Incoming {
 }
 
 impl Core {
+    /// Returns the specifications of the instances that are moving here.
     pub(super) fn expected(&self) -> impl Iterator<Item = &GuestSpec> {
         self.incoming
             .values()
             .filter_map(|incoming| incoming.spec.as_deref())
     }
 
+    /// Replaces the list of incoming instances, and keeps the exits that were already reported.
     pub(super) fn expect(&mut self, list: BTreeMap<InstanceId, Option<Arc<GuestSpec>>>) {
         let mut before = std::mem::take(&mut self.incoming);
         for (id, spec) in list {
@@ -38,6 +40,7 @@ impl Core {
         self.prolong();
     }
 
+    /// Takes over an instance that has arrived.
     pub(super) fn arrived(&mut self, recovered: Recovered, was_live: bool) {
         let (spec, found) = Found::from_recovered(recovered);
         let id = spec.instance;
@@ -50,6 +53,7 @@ impl Core {
             return;
         }
         let mut slot = Slot::recovered(id, None, found, Some(spec));
+        // After a cold move the instance is off on purpose, and was not found dead.
         if !was_live && matches!(slot.machine.phase, Phase::Stopped(_)) {
             slot.machine.phase = Phase::Stopped(Ending::Asked);
         }

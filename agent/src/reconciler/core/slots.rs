@@ -69,6 +69,7 @@ impl Slots {
 }
 
 impl Index {
+    /// Replaces an instance's entries. `slot` is `None` if it was removed.
     fn update(&mut self, id: InstanceId, slot: Option<&Slot>) {
         for (set, is_in) in [
             (&mut self.leased, slot.is_some_and(|slot| slot.leased)),
@@ -83,21 +84,26 @@ impl Index {
                 false => set.remove(&id),
             };
         }
+        // Take out its previous wake time and files.
         let (wake, files) = self.entries.remove(&id).unwrap_or_default();
         wake.map(|at_ms| self.wakes.remove(&(at_ms, id)));
         for file in files {
-            let rest = self.files.remove(&file).filter(|count| *count > 1);
-            self.files.extend(rest.map(|count| (file, count - 1)));
+            let other_uses = self.files.remove(&file).filter(|count| *count > 1);
+            self.files.extend(other_uses.map(|count| (file, count - 1)));
         }
+        // Put in the current ones.
         let Some(slot) = slot else { return };
-        let desired = slot
+        let desired_images = slot
             .desired
             .as_ref()
             .and_then(|desired| match &desired.desire {
                 Desire::Running(spec) => Some(spec.media_images().chain([&spec.image])),
                 _ => None,
             });
-        let images = slot.image.iter().chain(desired.into_iter().flatten());
+        let images = slot
+            .image
+            .iter()
+            .chain(desired_images.into_iter().flatten());
         let files: Vec<String> = images.flat_map(image::digests).cloned().collect();
         for file in &files {
             *self.files.entry(file.clone()).or_default() += 1;

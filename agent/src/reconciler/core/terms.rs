@@ -22,6 +22,7 @@ impl Terms {
         }
     }
 
+    /// Notes the fence epoch of a list that has arrived from the leader.
     pub fn listed(&mut self, fence_epoch: u64) {
         self.fence_epoch = Some(fence_epoch);
         if self

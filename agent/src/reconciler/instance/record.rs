@@ -35,7 +35,10 @@ impl Record {
         self.applied = first;
         self.reboots = None;
         match &mut self.step {
-            Step::Starting(goal) => (goal.version, goal.reboot_count) = (first, 0),
+            Step::Starting(goal) => {
+                goal.version = first;
+                goal.reboot_count = 0;
+            }
             Step::Failed { version, .. } => *version = first,
             _ => {}
         }
@@ -207,6 +210,7 @@ impl LocalInstance {
         machine
     }
 
+    /// Continues with a process that was found running. `step` is the recorded one.
     fn adopt(&mut self, step: &Step, run: Run) {
         if let Step::Starting(goal) = step {
             // The agent died between the start and its record.
@@ -223,6 +227,7 @@ impl LocalInstance {
         self.phase = Phase::Running;
     }
 
+    /// Returns the phase of an instance that has a record, but of which the driver found nothing.
     fn without_traces(&mut self, step: Step) -> Phase {
         if self.prepared && step != Step::Removing {
             self.prepared = false;

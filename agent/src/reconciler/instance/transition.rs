@@ -77,6 +77,7 @@ impl LocalInstance {
         }
     }
 
+    /// Notes whether the stop that begins now is the first half of a reboot.
     fn stop_for(&mut self, desired: &DesiredInstance) {
         if matches!(self.phase, Phase::Running) {
             let same_placement = desired.version.epoch == self.epoch;
@@ -140,7 +141,7 @@ impl LocalInstance {
                 self.touched = false;
                 self.prepared = false;
                 self.run = None;
-                self.settle();
+                self.clear_failures();
                 self.phase = Phase::Removed;
             }
             // The guest shut down before the power button's result arrived.
@@ -156,7 +157,7 @@ impl LocalInstance {
         self.reboots = Some(goal.reboot_count);
         self.run = Some(run.clone());
         self.rebooting = false;
-        self.settle();
+        self.clear_failures();
         self.phase = Phase::Running;
         if let Some((_, exit)) = self.early_end.take().filter(|(ended, _)| *ended == run) {
             self.ended(&run, exit);
@@ -192,9 +193,9 @@ impl LocalInstance {
             | (Verb::Prepare, Phase::Preparing)
             | (Verb::Start, Phase::Starting(_)) => {
                 let version = desired.map_or(self.accepted, |desired| desired.version);
-                let last = self.failures >= START_ATTEMPTS_MAX;
-                let retry_at_ms = (!last).then_some(retry_at_ms);
-                let reason = if last {
+                let is_last_attempt = self.failures >= START_ATTEMPTS_MAX;
+                let retry_at_ms = (!is_last_attempt).then_some(retry_at_ms);
+                let reason = if is_last_attempt {
                     self.rebooting = false;
                     format!(
                         "{reason}; gave up after {START_ATTEMPTS_MAX} tries, `cloudctl start` tries again"
@@ -247,12 +248,12 @@ impl LocalInstance {
     /// Handles an exit after the host's lease expired. It looks like a crash, but is attributed to
     /// the fencer.
     pub fn ended_by_fencer(&mut self, run: &Run) {
-        let fenced = match self.phase {
+        let was_meant_to_run = match self.phase {
             Phase::Running => true,
             Phase::Stopping { .. } => self.rebooting,
             _ => false,
         };
-        if fenced && self.run.as_ref() == Some(run) {
+        if was_meant_to_run && self.run.as_ref() == Some(run) {
             self.rebooting = false;
             return self.was_fenced();
         }
@@ -272,16 +273,16 @@ impl LocalInstance {
     }
 
     fn was_fenced(&mut self) {
-        self.settle();
+        self.clear_failures();
         self.phase = Phase::Stopped(Ending::Fenced { told: false });
     }
 
     fn went_down(&mut self) {
-        self.settle();
+        self.clear_failures();
         self.phase = Phase::Stopped(Ending::Asked);
     }
 
-    fn settle(&mut self) {
+    fn clear_failures(&mut self) {
         self.failures = 0;
         self.trouble.clear();
     }

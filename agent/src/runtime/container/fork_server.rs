@@ -23,7 +23,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::container;
-use crate::sandbox::spawn::{Launch, SleepSettings, check};
+use crate::sandbox::spawn::{Launch, ChildSetup, check};
 
 /// The hidden subcommand. Standard input is the socket to the agent.
 pub const SUBCOMMAND: &str = "containers";
@@ -42,7 +42,7 @@ struct ForkServer {
 /// A request to fork a shim. All numbers are descriptors in the agent.
 #[derive(Serialize, Deserialize)]
 struct ShimRequest {
-    orders: SleepSettings,
+    orders: ChildSetup,
     stderr: RawFd,
     /// The pipe that receives the error number if the shim cannot start.
     failure: RawFd,
@@ -50,7 +50,7 @@ struct ShimRequest {
 
 /// Starts a shim, whose last inherited descriptor holds its `container::Order`. Returns when it has
 /// started, or with the error of the step that failed.
-pub(super) fn start(_launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Result<()> {
+pub(super) fn start(_launch: &Launch, orders: ChildSetup, stderr: OwnedFd) -> io::Result<()> {
     let (mut failure, failure_writer) = io::pipe()?;
     let request = ShimRequest {
         orders,

@@ -27,7 +27,7 @@ const NAME: &str = "nube-serial";
 /// Data begins on a page of its own.
 const START: u64 = 4096;
 const END: u64 = START + SERIAL_RING_BYTES;
-/// Less than a page is left, and writes fail as a whole.
+/// Beyond this offset less than a page is left, so a write of QEMU may have failed.
 const FULL: u64 = END - 4096;
 /// Rewind after this much was read, which keeps the usual memory use per guest low.
 const REWIND_BYTES: u64 = 64 * 1024;
@@ -159,8 +159,8 @@ impl Buffer {
     pub fn holds(&self, text: &str) -> io::Result<bool> {
         let mut printed = vec![0; (self.written()? - START) as usize];
         let count = self.file.read_at(&mut printed, START)?;
-        let mut places = printed[..count].windows(text.len());
-        Ok(places.any(|place| place == text.as_bytes()))
+        let mut windows = printed[..count].windows(text.len());
+        Ok(windows.any(|window| window == text.as_bytes()))
     }
 
     /// The end of the guest's output. Consumes nothing.
@@ -172,6 +172,7 @@ impl Buffer {
         Ok(String::from_utf8_lossy(&printed[..count]).into_owned())
     }
 
+    /// Frees the consumed output, and moves QEMU's offset back to the start.
     fn rewind(&mut self, sink: &mut impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let before = self.mark;
         self.punch(START, before)?;
@@ -188,6 +189,7 @@ impl Buffer {
         Ok(())
     }
 
+    /// Returns QEMU's offset, which is the end of its output.
     fn written(&self) -> io::Result<u64> {
         let offset = rustix::fs::seek(&self.shared, SeekFrom::Current(0))?;
         Ok(offset.clamp(START, END))

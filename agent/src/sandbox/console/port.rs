@@ -84,15 +84,15 @@ impl Port {
     fn read(&self, at: u64) -> io::Result<(Bytes, u64)> {
         let end = lock(&self.end);
         let behind = end.saturating_sub(at);
-        let buffer = self.log.length()?;
+        let ring_bytes = self.log.length()?;
         let mut bytes = Vec::new();
-        let back = behind.min(buffer);
-        if behind > buffer {
-            let note = format!("\r\n[{} bytes were skipped here]\r\n", behind - buffer);
+        let start_before_end = behind.min(ring_bytes);
+        if behind > ring_bytes {
+            let note = format!("\r\n[{} bytes were skipped here]\r\n", behind - ring_bytes);
             bytes.extend(note.into_bytes());
         }
-        let read = self.log.read(back, CHUNK_BYTES)?;
-        let next = *end - back + read.len() as u64;
+        let read = self.log.read(start_before_end, CHUNK_BYTES)?;
+        let next = *end - start_before_end + read.len() as u64;
         bytes.extend(read);
         Ok((bytes.into(), next))
     }
@@ -101,12 +101,13 @@ impl Port {
     /// log fails.
     pub fn follow(self: &Arc<Self>, bytes_max: u64) -> BoxStream<'static, Bytes> {
         let end = *lock(&self.end);
-        let buffer = self.log.length().unwrap_or(0);
-        let at = end - bytes_max.min(buffer).min(end);
-        self.from(at)
+        let ring_bytes = self.log.length().unwrap_or(0);
+        let at = end - bytes_max.min(ring_bytes).min(end);
+        self.stream_from(at)
     }
 
-    fn from(self: &Arc<Self>, at: u64) -> BoxStream<'static, Bytes> {
+    /// Streams the log from this position on, and waits for more at its end.
+    fn stream_from(self: &Arc<Self>, at: u64) -> BoxStream<'static, Bytes> {
         let port = Arc::clone(self);
         let printed = port.printed.subscribe();
         let next = |(port, mut printed, at): (Arc<Self>, watch::Receiver<u64>, u64)| async move {
@@ -146,7 +147,7 @@ impl Port {
         tokio::spawn(type_in(self.writer.subscribe(), keystrokes, stop.clone()));
         let stop_typing = stop.drop_guard();
         Some(Console {
-            output: self.from(*lock(&self.end)),
+            output: self.stream_from(*lock(&self.end)),
             input,
             ended: Box::pin(async move {
                 let _stop_typing = stop_typing;

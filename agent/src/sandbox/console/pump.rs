@@ -88,7 +88,7 @@ impl Pump {
         let mut connection = None;
         let copying = async {
             loop {
-                self.look();
+                self.drain_buffer();
                 if let Ok(stream) = socket::connect(directory, socket::SERIAL).await {
                     let connected = connection.insert(self.connect(stream));
                     self.copy(connected).await;
@@ -111,7 +111,7 @@ impl Pump {
         if let Some(connection) = &mut connection {
             self.step(connection);
         }
-        self.look();
+        self.drain_buffer();
         self.port.end(run);
     }
 
@@ -128,17 +128,17 @@ impl Pump {
 
     /// Copies until the socket ends.
     async fn copy(&mut self, connection: &mut Connection) {
-        let mut patience = SECOND_CHECK;
+        let mut poll_after = SECOND_CHECK;
         loop {
             let stream = connection.reader.as_ref();
             let peek = || Ok(recv(stream, &mut [0; 1], RecvFlags::PEEK)?);
             // A timeout means no output. After a reset, `step` reads the end of the socket.
-            let _ = timeout(patience, stream.async_io(Interest::READABLE, peek)).await;
+            let _ = timeout(poll_after, stream.async_io(Interest::READABLE, peek)).await;
             match self.step(connection) {
                 None => return,
-                Some(0) => patience = SLOW_POLL,
+                Some(0) => poll_after = SLOW_POLL,
                 Some(count) => {
-                    patience = SECOND_CHECK;
+                    poll_after = SECOND_CHECK;
                     tokio::time::sleep(if count == CHUNK_BYTES { PAUSE } else { BATCH }).await;
                 }
             }
@@ -160,9 +160,11 @@ impl Pump {
         };
         let sent = &chunk[..count.unwrap_or(0)];
         match (*source, logged) {
-            (Source::Buffer, _) => self.look(),
+            // The socket's data only signals that the buffer has more.
+            (Source::Buffer, _) => self.drain_buffer(),
             (_, Ok(logged)) if logged.is_empty() && sent.is_empty() => {}
-            (Source::Joining, _) if sent.is_empty() => self.look(),
+            // QEMU has not accepted the connection yet, so only the buffer has this output.
+            (Source::Joining, _) if sent.is_empty() => self.drain_buffer(),
             (_, logged) => {
                 let copied = logged.and_then(|logged| self.copy_sent(*source, &logged, sent));
                 *source = match (&copied, &self.buffer) {
@@ -185,6 +187,7 @@ impl Pump {
         for chunk in output.chunks(CHUNK_BYTES) {
             self.port.append(chunk)?;
         }
+        // The buffer has the same bytes, which must not be logged again.
         match &mut self.buffer {
             None => Ok(()),
             // The socket has more.
@@ -193,7 +196,8 @@ impl Pump {
         }
     }
 
-    fn look(&mut self) {
+    /// Moves the buffer's unread output into the log.
+    fn drain_buffer(&mut self) {
         let Some(buffer) = &mut self.buffer else {
             return;
         };
@@ -219,6 +223,7 @@ fn unsent<'a>(logged: &'a [u8], sent: &[u8]) -> &'a [u8] {
     let is_drained = sent.len() < CHUNK_BYTES;
     let earliest = logged.len().saturating_sub(sent.len() + 1);
     let start = if is_drained { earliest } else { 0 };
+    // The overlap begins where the rest of the buffer and the socket's data start alike.
     let overlaps = |at: &usize| sent.starts_with(&logged[*at..]) || logged[*at..].starts_with(sent);
     let end = (start..logged.len()).take(CHUNK_BYTES).find(overlaps);
     &logged[..end.unwrap_or(logged.len())]
@@ -271,7 +276,7 @@ mod test {
             drop(qemu);
             assert_eq!(pump.step(&mut connection), None);
             log.write_all(b" again").expect("logged");
-            pump.look();
+            pump.drain_buffer();
             let ring = pump.port.tail(100).expect("ring");
             assert_eq!(String::from_utf8_lossy(&ring), "jello again", "{steps:?}");
         }

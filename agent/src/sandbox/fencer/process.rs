@@ -23,7 +23,7 @@ use crate::host::clock::boot_time_ms;
 /// Kills the instance at the deadline in the file on standard input, or exits when it does. `guest`
 /// must be a child of this process.
 pub fn run(guest: u32) -> ExitCode {
-    if let Err(error) = withdraw() {
+    if let Err(error) = harden() {
         eprintln!("the fencer cannot lock its memory: {error}");
         return ExitCode::FAILURE;
     }
@@ -35,7 +35,7 @@ pub fn run(guest: u32) -> ExitCode {
 }
 
 /// Ignores termination signals, locks memory and closes the stderr pipe shared with QEMU.
-fn withdraw() -> io::Result<()> {
+fn harden() -> io::Result<()> {
     // SAFETY: plain system calls. Descriptors 0 to 2 are open: `spawn` made them.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"nube-fencer".as_ptr());
@@ -53,6 +53,7 @@ fn withdraw() -> io::Result<()> {
     Ok(())
 }
 
+/// Waits for the guest's exit or the deadline, kills it if necessary, and reaps it.
 fn fence(guest: u32) -> io::Result<()> {
     let pid = i32::try_from(guest).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or(Errno::SRCH)?;
@@ -115,6 +116,7 @@ fn arm(timer: &OwnedFd, at_ms: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Checks that this process may signal the guest, without sending a signal.
 fn pidfd_probe(guest: &OwnedFd) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     // SAFETY: no signal is sent with number 0; the pointer may be null.

@@ -48,14 +48,15 @@ impl Guard {
     /// Runs in the parent and executes the fencer. If that fails, its exit kills the instance.
     pub(super) fn take_over(&self, guest: libc::pid_t, lifeline: &Lifeline) -> ! {
         let mut digits = [0; 12];
+        // The three further places are for the program's name, the pid and the final null pointer.
         let mut arguments = [std::ptr::null(); FENCER_ARGUMENTS_MAX + 3];
         arguments[0] = c"cloud-agent".as_ptr();
-        for (place, argument) in arguments[1..].iter_mut().zip(&self.arguments) {
-            *place = argument.as_ptr();
+        for (slot, argument) in arguments[1..].iter_mut().zip(&self.arguments) {
+            *slot = argument.as_ptr();
         }
         arguments[1 + self.arguments.len()] = decimal(guest, &mut digits);
         let environment: [*const c_char; 1] = [std::ptr::null()];
-        let words = c"this host's agent could not start the guest's fencer\n";
+        let message = c"this host's agent could not start the guest's fencer\n";
         // SAFETY: plain system calls; both arrays end with a null pointer, and
         // what they point to outlives them.
         unsafe {
@@ -65,7 +66,7 @@ impl Guard {
                 let program = c"/proc/self/exe".as_ptr();
                 libc::execve(program, arguments.as_ptr(), environment.as_ptr());
             }
-            libc::write(2, words.as_ptr().cast(), words.count_bytes());
+            libc::write(2, message.as_ptr().cast(), message.count_bytes());
             libc::_exit(1)
         }
     }
@@ -111,12 +112,12 @@ impl Lifeline {
         unsafe {
             libc::close(self.parent);
             check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0))?;
-            let mut seen = libc::pollfd {
+            let mut pipe_end = libc::pollfd {
                 fd: self.guest,
                 events: libc::POLLIN,
                 revents: 0,
             };
-            match libc::poll(&raw mut seen, 1, 0) {
+            match libc::poll(&raw mut pipe_end, 1, 0) {
                 0 => Ok(()),
                 _ => Err(io::Error::from_raw_os_error(libc::ESRCH)),
             }

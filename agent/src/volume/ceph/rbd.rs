@@ -17,7 +17,7 @@ const CLIENT: &str = "nube.client.";
 const FILLED: &str = "nube.filled";
 /// The end of the name of an image that is being removed.
 const REMOVED: &str = ".removed";
-/// A fenced daemon must never write again, and the default is one hour.
+/// Five years. A fenced daemon must never write again, and the default is one hour.
 const BLOCKED_S: &str = "157680000";
 /// Without these, every call waits for minutes while Ceph is down.
 const TIMEOUTS: [&str; 3] = [
@@ -77,7 +77,7 @@ impl Rbd<'_> {
             .map(drop)
     }
 
-    /// The tool prints nothing for an empty map.
+    /// Runs `rbd` and parses its JSON. The tool prints nothing for an empty map.
     async fn read<T: serde::de::DeserializeOwned + Default>(
         self,
         arguments: &[&str],
@@ -189,13 +189,14 @@ impl Rbd<'_> {
         self.finish_removals(id).await
     }
 
+    /// Deletes the volume's images whose removal has begun.
     pub async fn finish_removals(self, id: VolumeId) -> io::Result<()> {
         let names = self.images().await?;
         let prefix = format!("{id}.");
         for image in names.iter().filter(|name| name.starts_with(&prefix)) {
             // 0.2.0 removed an image under its last writer's name.
             let is_begun = image.ends_with(REMOVED)
-                || *image == name(id, u64::MAX) && self.is_half_removed(image).await?;
+                || (*image == name(id, u64::MAX) && self.is_half_removed(image).await?);
             if is_begun {
                 self.run(&["rm", "--no-progress", image]).await?;
             }
@@ -219,7 +220,8 @@ impl Rbd<'_> {
             .collect())
     }
 
-    /// If the image still has its name afterwards, every later writer sees the entry.
+    /// Registers a daemon in the image, and fails if another host has taken it over. If the image
+    /// still has its name afterwards, every later writer sees the entry.
     pub async fn add_client(self, id: VolumeId, image: &str, client: &str) -> io::Result<()> {
         self.run(&[
             "image-meta",

@@ -67,12 +67,16 @@ impl SleepTask<'_> {
     /// Describes some traffic since the last call that counts as use.
     async fn traffic(&self, meter: &Meter, is_brief: bool) -> io::Result<Option<String>> {
         let mut activity = None;
+        // These flows count only if conntrack confirms that the guest has opened them.
         let mut unproven = BTreeMap::new();
         for frame in capture::queued(&meter.sample).take(FRAMES_PER_TICK_MAX) {
             let traffic = traffic_of(&self.status.borrow(), &frame, &meter.port);
             // During a brief wake only clients count. The guest's overdue timers would otherwise
             // end the sleep for good at each backup.
-            let counts = |traffic: &Traffic| !is_brief || traffic.wakes && !traffic.is_own;
+            let counts = |traffic: &Traffic| {
+                let is_from_client = traffic.wakes && !traffic.is_own;
+                !is_brief || is_from_client
+            };
             if let Some(traffic) = traffic.filter(counts) {
                 match traffic.if_opened {
                     Some(flow) => _ = unproven.insert(flow, traffic.text),
@@ -97,6 +101,7 @@ impl SleepTask<'_> {
             (journal.orders.policy.clone(), journal.last.is_brief)
         };
         let is_needed = is_brief || policy.after_seconds.is_some();
+        // A meter belongs to one run, and exists only while being idle can lead to sleep.
         if let Some(old) = meter.take_if(|meter| meter.run != live.run || !is_needed) {
             capture::close(old.sample);
         }
@@ -118,10 +123,8 @@ impl SleepTask<'_> {
             let previous = std::mem::replace(&mut meter.cpu, self.read_cpu()?);
             let busy_ms = meter.cpu.total.saturating_sub(previous.total).as_millis();
             let percent = busy_ms * 100 / previous.taken_at.elapsed().as_millis().max(1);
-            if percent > policy.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT).into()
-                && !is_brief
-                && self.status.borrow().journal.heeds_traffic(now_ms())
-            {
+            let is_busy = percent > policy.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT).into();
+            if is_busy && !is_brief && self.status.borrow().journal.heeds_traffic(now_ms()) {
                 activity.get_or_insert(format!("CPU use of {percent}%"));
             }
         }
@@ -132,12 +135,14 @@ impl SleepTask<'_> {
         Ok(())
     }
 
+    /// Adds to the day's time awake.
     fn count_awake(&self, time: Duration) {
         let ms = time.as_millis().try_into().unwrap_or(0);
         let now = now_ms();
         self.status.send_modify(|status| {
             status.journal.count_awake(ms, now);
-            status.is_dirty |= now % STORE_EVERY_MS < ms;
+            let has_crossed_store_interval = now % STORE_EVERY_MS < ms;
+            status.is_dirty |= has_crossed_store_interval;
         });
     }
 
@@ -190,6 +195,7 @@ impl SleepTask<'_> {
         }
         let record = self.driver.record(self.id)?;
         let has_just_arrived = self.status.borrow().known_since.elapsed() < ARRIVAL_MAX;
+        // The VM may not be ready to be saved yet; see `ARRIVAL_MAX`. The next tick tries again.
         if has_just_arrived
             && is_vm(&record.spec)
             && self.driver.qemu.describe(&record, live).await.is_err()
@@ -210,6 +216,7 @@ impl SleepTask<'_> {
         if is_vm(&record.spec) {
             return self.suspend_vm(slot, &record, live, held).await;
         }
+        // A container keeps its memory, and is only frozen.
         self.status.send_modify(|status| {
             status
                 .journal
@@ -249,7 +256,8 @@ impl SleepTask<'_> {
         // The owner's request is carried out even under steady traffic.
         let is_requested = status.borrow().journal.request().is_some();
         let is_interrupted = |status: &Status| {
-            !is_requested && status.should_wake().is_some() || !status.journal.orders.runs
+            let must_wake = !is_requested && status.should_wake().is_some();
+            must_wake || !status.journal.orders.runs
         };
         let saved = tokio::select! {
             saved = saving => saved?,

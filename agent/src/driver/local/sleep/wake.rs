@@ -33,7 +33,7 @@ fn is_damaged(error: &anyhow::Error) -> bool {
 
 impl SleepTask<'_> {
     /// Starts to hold the frames of a VM that an earlier agent has put to sleep.
-    async fn guard_port(&self) -> Result<HeldFrames> {
+    async fn hold_port_frames(&self) -> Result<HeldFrames> {
         let mut slot = self.driver.slot(self.id).await;
         let record = self.driver.record(self.id)?;
         if self.is_asleep() && slot.taps.is_empty() {
@@ -44,11 +44,12 @@ impl SleepTask<'_> {
         Ok(self.hold_frames(&record.spec.port).await?)
     }
 
+    /// Waits for a cause to wake, and retries the wake until it succeeds or is no longer wanted.
     pub(super) async fn until_awake(&self, held: &mut Option<HeldFrames>) {
         let mut status = self.status.subscribe();
         while self.is_asleep() {
             let Some(frames) = held else {
-                match self.guard_port().await {
+                match self.hold_port_frames().await {
                     Ok(frames) => *held = Some(frames),
                     Err(error) => self.fail(&error).await,
                 }
@@ -93,6 +94,7 @@ impl SleepTask<'_> {
         sleep(RETRY).await;
     }
 
+    /// Returns the volumes that the VM had when it was saved, and reopens those that need it.
     async fn open_disks(&self, saved: Option<&Saved>) -> Result<Vec<Disk>> {
         let driver = self.driver;
         let volumes = &driver.host.volumes;
@@ -150,6 +152,7 @@ impl SleepTask<'_> {
         let mut context = driver.context(&record.spec);
         context.continues.clone_from(&lock.continues);
 
+        // Start a new QEMU, and load the saved memory into it.
         let loaded = async {
             let saved = saved?;
             let spawned = driver
@@ -179,6 +182,7 @@ impl SleepTask<'_> {
                     .await?;
                 host::lock(&driver.reserved_mib).remove(&self.id);
                 *failed_loads += 1;
+                // An error makes the caller retry. Only a hopeless load leads on to a boot.
                 ensure!(is_damaged(&error) || *failed_loads > RETRIES_MAX, error);
                 let is_desired = |disk: &Disk| driver.host.volumes.desired(disk.spec.id).is_some();
                 ensure!(
@@ -257,6 +261,7 @@ impl SleepTask<'_> {
         self.release_traffic(cause, Some(held)).await;
     }
 
+    /// Unblocks the tap, replays the held frames, ends the suspension and removes the saved memory.
     async fn release_traffic(&self, cause: &Cause, held: Option<&mut HeldFrames>) {
         let mut slot = self.driver.slot(self.id).await;
         // There are no taps if the instance was cut off meanwhile.
