@@ -23,7 +23,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::container;
-use crate::sandbox::spawn::{Launch, ChildSetup, check};
+use crate::sandbox::spawn::{ChildSetup, Launch, check};
 
 /// The hidden subcommand. Standard input is the socket to the agent.
 pub const SUBCOMMAND: &str = "containers";
