@@ -117,8 +117,8 @@ fn block_mapping(user_data: &[u8]) -> Option<String> {
 }
 
 /// Returns whether nuageinit survives this entry. It applies these keys before the ban on
-/// passwords, and exits at a value of another type. `network` has many such values, and is never
-/// needed.
+/// passwords, and exits at a value of another type. `network` has many such values, so it is
+/// always refused; the port's addresses are fixed anyway.
 fn is_safe(key: &str, value: &Yaml) -> bool {
     let is_list_of = |list: &Yaml, is_item: &dyn Fn(&Yaml) -> bool| {
         list.as_sequence()
