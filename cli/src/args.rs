@@ -205,7 +205,8 @@ mod test {
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
-        let listener = nube_present::resource::load_balancer::parse_listener("tcp:80:8080");
+        let listener =
+            nube_present::resource::network::load_balancer::parse_listener("tcp:80:8080");
         let listener =
             listener.map(|listener| (listener.protocol, listener.port, listener.target_port));
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
@@ -219,7 +220,7 @@ mod test {
             "tcp:",
         ] {
             assert!(
-                nube_present::resource::load_balancer::parse_listener(bad).is_err(),
+                nube_present::resource::network::load_balancer::parse_listener(bad).is_err(),
                 "{bad}"
             );
         }

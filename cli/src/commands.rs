@@ -1,85 +1,17 @@
 //! The list of commands and their dispatch. Each resource has its own module.
 
-mod access_key;
-mod address;
-mod aws;
-mod backup;
-mod behavior;
-mod bill;
-mod budget;
-mod cd;
-mod clone;
+mod billing;
 mod cluster;
-mod console;
+mod compute;
 mod context;
-mod cp;
 mod csv;
-mod customer;
-mod doctor;
-mod event;
-mod exec;
-mod explain;
-mod expose;
-mod hardware;
-mod identity;
-pub(crate) mod image;
-mod init;
-mod install_packages;
-mod instance;
-mod instance_type;
-mod invoice;
-mod join;
+pub mod identity;
 mod label;
-mod launch;
-mod launch_template;
-pub(crate) mod load_balancer;
-mod login;
-mod logs;
-mod mail;
-mod member;
-mod move_instance;
-mod nat_gateway;
 mod network;
-mod networks;
-mod node;
-mod operation;
-mod password;
-mod path;
-mod port_forward;
-mod prefix_list;
-mod preview;
-mod price;
-mod principal;
-mod project;
-mod rescue;
-mod resize;
-mod route;
-mod scaling_group;
-mod scp;
-mod screen;
-mod security_group;
 mod shell;
 mod site;
-mod sleep;
-mod snapshot;
-mod ssh;
-pub mod ssh_key;
-mod status;
-mod subnet;
-mod system;
-mod terminal;
-mod top;
-mod tunnel;
-mod up;
-mod update;
-mod uplink;
-mod user;
-mod volume;
+mod storage;
 mod watch;
-mod web;
-mod webhook;
-mod whoami;
-mod why;
 
 use clap::Subcommand;
 use nube_client::Client;
@@ -127,129 +59,129 @@ pub const TOPICS: [(&str, &str); 11] = [
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    Init(init::args::Init),
-    Up(up::args::Up),
-    Down(up::args::Down),
-    InstallPackages(install_packages::InstallPackages),
+    Init(cluster::init::args::Init),
+    Up(cluster::up::args::Up),
+    Down(cluster::up::args::Down),
+    InstallPackages(cluster::install_packages::InstallPackages),
     /// Show controllers, nodes, instances and the bill so far.
     Status,
-    Launch(instance::args::Launch),
-    Clone(instance::args::Clone),
+    Launch(compute::instance::args::Launch),
+    Clone(compute::instance::args::Clone),
     #[command(visible_alias = "ls")]
-    List(instance::args::List),
-    Show(instance::args::Show),
-    Identity(instance::args::Identity),
+    List(compute::instance::args::List),
+    Show(compute::instance::args::Show),
+    Identity(compute::instance::args::Identity),
     /// Start stopped or failed instances.
-    Start(instance::args::Change),
+    Start(compute::instance::args::Change),
     /// Stop instances, keeping their disks and addresses.
     ///
     /// Requests a shutdown, and forces the instance off after 30 s. Billing ends
     /// when the request is committed.
-    Stop(instance::args::ForceChange),
+    Stop(compute::instance::args::ForceChange),
     /// Shut instances down and boot them again on the same host.
-    Reboot(instance::args::ForceChange),
+    Reboot(compute::instance::args::ForceChange),
     #[command(flatten)]
-    Sleep(sleep::Verb),
-    Resize(resize::Resize),
-    Rename(update::Rename),
-    Update(update::Update),
-    Rebuild(update::Rebuild),
+    Sleep(compute::sleep::Verb),
+    Resize(compute::resize::Resize),
+    Rename(compute::update::Rename),
+    Update(compute::update::Update),
+    Rebuild(compute::update::Rebuild),
     #[command(flatten)]
     Vm(Vm),
     Label(label::Label),
-    Top(top::Top),
+    Top(compute::top::Top),
     /// Delete instances and their disks.
     ///
     /// Accepted in every state unless the instance is protected. Billing ends
     /// when the request is committed. Volumes are kept, except those from
     /// `--new-volume` or with `--delete-with-instance`.
     #[command(visible_alias = "rm")]
-    Delete(instance::args::Change),
-    Ssh(ssh::args::Ssh),
-    Exec(exec::args::Exec),
-    Cp(cp::args::Cp),
-    Console(instance::args::Console),
-    Scp(ssh::args::Scp),
-    Logs(instance::args::Logs),
-    PortForward(port_forward::PortForward),
-    SshConfig(ssh::config::SshConfig),
-    Inventory(ssh::inventory::Inventory),
+    Delete(compute::instance::args::Change),
+    Ssh(compute::guest_access::ssh::args::Ssh),
+    Exec(compute::guest_access::exec::args::Exec),
+    Cp(compute::guest_access::cp::args::Cp),
+    Console(compute::instance::args::Console),
+    Scp(compute::guest_access::ssh::args::Scp),
+    Logs(compute::instance::args::Logs),
+    PortForward(compute::guest_access::port_forward::PortForward),
+    SshConfig(compute::guest_access::ssh::config::SshConfig),
+    Inventory(compute::guest_access::ssh::inventory::Inventory),
     #[command(flatten)]
     People(People),
-    Why(event::args::Why),
-    Explain(event::args::Explain),
-    Events(event::args::Events),
-    Watch(event::args::Watch),
-    Bill(bill::args::Bill),
+    Why(cluster::event::args::Why),
+    Explain(cluster::event::args::Explain),
+    Events(cluster::event::args::Events),
+    Watch(cluster::event::args::Watch),
+    Bill(billing::bill::args::Bill),
     /// List, download and correct invoices, and set their details.
     #[command(subcommand, arg_required_else_help = true)]
-    Invoice(invoice::args::Invoice),
+    Invoice(billing::invoice::args::Invoice),
     /// Limit the project's monthly spending.
     #[command(subcommand, arg_required_else_help = true)]
-    Budget(budget::args::Budget),
+    Budget(billing::budget::args::Budget),
     /// Show and manage the project's credit.
     #[command(subcommand, arg_required_else_help = true)]
-    Credit(budget::args::Credit),
+    Credit(billing::budget::args::Credit),
     /// Show and change prices.
     #[command(subcommand, arg_required_else_help = true)]
-    Price(price::args::Price),
+    Price(billing::price::args::Price),
     /// Get notified of budget thresholds and invoices.
     #[command(subcommand, arg_required_else_help = true)]
-    Webhook(webhook::args::Webhook),
+    Webhook(site::webhook::args::Webhook),
     /// Keep a number of identical, healthy instances running.
     #[command(subcommand, arg_required_else_help = true)]
-    ScalingGroup(scaling_group::args::ScalingGroup),
-    Scale(scaling_group::args::Scale),
+    ScalingGroup(compute::scaling_group::args::ScalingGroup),
+    Scale(compute::scaling_group::args::Scale),
     /// Build, import, share and export images.
     #[command(subcommand, arg_required_else_help = true)]
-    Image(image::args::Image),
+    Image(storage::image::args::Image),
     /// Create and restore snapshots of instances' disks.
     #[command(subcommand, arg_required_else_help = true)]
-    Snapshot(snapshot::args::Snapshot),
+    Snapshot(storage::snapshot::args::Snapshot),
     #[command(flatten)]
     Disks(Disks),
     /// List, create and retire instance types.
     #[command(subcommand, arg_required_else_help = true)]
-    Type(instance_type::args::Type),
+    Type(compute::instance_type::args::Type),
     /// Manage the SSH keys that are installed in instances.
     #[command(subcommand, arg_required_else_help = true)]
-    SshKey(ssh_key::args::SshKey),
+    SshKey(identity::ssh_key::args::SshKey),
     #[command(flatten)]
-    Networks(networks::Networks),
+    Networks(network::dispatch::Networks),
     /// Manage firewall rules.
     #[command(subcommand, arg_required_else_help = true)]
-    SecurityGroup(security_group::args::SecurityGroup),
+    SecurityGroup(network::security_group::args::SecurityGroup),
     /// Manage elastic (public) addresses.
     #[command(subcommand, arg_required_else_help = true)]
-    Address(address::args::Address),
+    Address(network::address::args::Address),
     /// Manage load balancers.
     #[command(subcommand, arg_required_else_help = true)]
-    LoadBalancer(load_balancer::args::LoadBalancer),
-    ExplainPath(network::args::ExplainPath),
+    LoadBalancer(network::load_balancer::args::LoadBalancer),
+    ExplainPath(network::network::args::ExplainPath),
     /// Manage projects and their quotas.
     #[command(subcommand, arg_required_else_help = true)]
-    Project(project::args::Project),
+    Project(identity::project::args::Project),
     /// Manage users, service accounts and their roles.
     #[command(subcommand, arg_required_else_help = true)]
-    Principal(principal::args::Principal),
+    Principal(identity::principal::args::Principal),
     /// Manage API access keys.
     #[command(subcommand, arg_required_else_help = true)]
-    AccessKey(principal::args::AccessKey),
+    AccessKey(identity::principal::args::AccessKey),
     /// Show your identity and roles.
     #[command(name = "whoami")]
     WhoAmI,
     /// Add, inspect, drain and remove hosts.
     #[command(subcommand, arg_required_else_help = true)]
-    Node(node::args::Node),
+    Node(cluster::node::args::Node),
     /// Manage controllers, certificates and backups.
     #[command(subcommand, arg_required_else_help = true)]
-    Cluster(cluster::args::Cluster),
+    Cluster(cluster::cluster::args::Cluster),
     #[command(flatten)]
     Local(Local),
-    Doctor(doctor::args::Doctor),
-    Join(join::args::Join),
+    Doctor(cluster::doctor::args::Doctor),
+    Join(cluster::join::args::Join),
     #[command(hide = true)]
-    Tunnel(ssh::args::Tunnel),
+    Tunnel(compute::guest_access::ssh::args::Tunnel),
 }
 
 // The commands that keep, copy and move disks. No doc comment: clap would show it as the program's.
@@ -257,58 +189,58 @@ pub enum Command {
 pub enum Disks {
     /// Manage disks that outlive instances.
     #[command(subcommand, arg_required_else_help = true)]
-    Volume(volume::args::Volume),
+    Volume(storage::volume::args::Volume),
     /// Back up and restore instances' disks and volumes.
     #[command(subcommand, arg_required_else_help = true)]
-    Backup(backup::args::Backup),
-    Move(move_instance::MoveArgs),
+    Backup(storage::backup::args::Backup),
+    Move(compute::move_instance::MoveArgs),
     /// Follow and cancel moves and backups.
     #[command(subcommand, arg_required_else_help = true)]
-    Operation(operation::OperationCommand),
+    Operation(cluster::operation::OperationCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Vm {
-    Screen(screen::Screen),
-    Screenshot(screen::Screenshot),
-    Password(password::Password),
-    Rescue(rescue::Rescue),
-    Unrescue(rescue::Unrescue),
+    Screen(compute::guest_access::screen::Screen),
+    Screenshot(compute::guest_access::screen::Screenshot),
+    Password(compute::guest_access::password::Password),
+    Rescue(compute::rescue::Rescue),
+    Unrescue(compute::rescue::Unrescue),
     #[command(subcommand)]
-    Cd(cd::Cd),
+    Cd(compute::cd::Cd),
 }
 
 // The commands about people, and the site that they use.
 #[derive(Debug, Subcommand)]
 pub enum People {
-    Login(login::Login),
+    Login(identity::login::Login),
     /// End the login of `cloudctl login URL`.
     Logout,
-    Invite(user::Invite),
+    Invite(identity::person::Invite),
     /// List and remove members, and help them log in.
     #[command(subcommand, arg_required_else_help = true)]
-    User(user::User),
+    User(identity::person::User),
     /// List, suspend and resume customers.
     #[command(subcommand, arg_required_else_help = true)]
-    Customer(customer::Customer),
+    Customer(billing::customer::Customer),
     /// Set the service's name, certificate, mail server and single sign-on.
     #[command(subcommand, arg_required_else_help = true)]
-    Site(site::Site),
+    Site(site::site::Site),
     /// List, retry and test the mail to customers.
     #[command(subcommand, arg_required_else_help = true)]
-    Mail(mail::Mail),
+    Mail(site::mail::Mail),
 }
 
 // The commands about this client and others.
 #[derive(Debug, Subcommand)]
 pub enum Local {
-    Web(web::Web),
+    Web(site::web::Web),
     /// Set up the AWS CLI, Terraform and SDKs for the EC2 endpoint.
     #[command(subcommand, arg_required_else_help = true)]
-    Aws(aws::args::Aws),
+    Aws(site::aws::args::Aws),
     /// Show and delete the launch templates of AWS tools.
     #[command(subcommand, arg_required_else_help = true)]
-    LaunchTemplate(launch_template::Verb),
+    LaunchTemplate(compute::launch_template::Verb),
     /// Manage the clusters that this client knows.
     #[command(subcommand, arg_required_else_help = true)]
     Context(context::args::Context),
@@ -376,91 +308,95 @@ async fn suggest(app: &App, error: Error) -> Error {
 
 async fn dispatch(app: &App, command: Command) -> Result<u8> {
     match command {
-        Command::Ssh(args) => return ssh::run(app, args).await,
-        Command::Exec(args) => return exec::run(app, args).await,
-        Command::Scp(args) => return scp::run(app, args).await,
-        Command::Bill(args) => return bill::run(app, args).await,
-        Command::Doctor(args) => return doctor::run(app, &args).await,
-        Command::Cp(args) => cp::run(app, args).await?,
-        Command::Init(args) => init::run(app, args).await?,
-        Command::InstallPackages(args) => install_packages::run(&args)?,
-        Command::Up(args) => up::run(app, args).await?,
-        Command::Down(args) => up::down(app, &args).await?,
-        Command::Status => status::run(app).await?,
-        Command::Launch(args) if args.dry_run => return preview::run(app, args).await,
-        Command::Launch(args) => launch::run(app, args).await?,
-        Command::Clone(args) => clone::run(app, args).await?,
-        Command::Identity(args) => identity::run(app, args).await?,
-        Command::List(args) => instance::list(app, args).await?,
-        Command::Show(args) => instance::show(app, args).await?,
-        Command::Start(args) => instance::change(app, Start, args, false).await?,
-        Command::Delete(args) => instance::change(app, Delete, args, false).await?,
-        Command::Stop(args) => instance::change(app, Stop, args.change, args.force).await?,
-        Command::Reboot(args) => instance::change(app, Reboot, args.change, args.force).await?,
-        Command::Sleep(verb) => sleep::run(app, verb).await?,
-        Command::Rename(args) => update::rename(app, args).await?,
-        Command::Update(args) => update::update(app, args).await?,
-        Command::Rebuild(args) => update::rebuild(app, args).await?,
+        Command::Ssh(args) => return compute::guest_access::ssh::run(app, args).await,
+        Command::Exec(args) => return compute::guest_access::exec::run(app, args).await,
+        Command::Scp(args) => return compute::guest_access::scp::run(app, args).await,
+        Command::Bill(args) => return billing::bill::run(app, args).await,
+        Command::Doctor(args) => return cluster::doctor::run(app, &args).await,
+        Command::Cp(args) => compute::guest_access::cp::run(app, args).await?,
+        Command::Init(args) => cluster::init::run(app, args).await?,
+        Command::InstallPackages(args) => cluster::install_packages::run(&args)?,
+        Command::Up(args) => cluster::up::run(app, args).await?,
+        Command::Down(args) => cluster::up::down(app, &args).await?,
+        Command::Status => cluster::status::run(app).await?,
+        Command::Launch(args) if args.dry_run => return compute::preview::run(app, args).await,
+        Command::Launch(args) => compute::launch::run(app, args).await?,
+        Command::Clone(args) => compute::clone::run(app, args).await?,
+        Command::Identity(args) => compute::identity::run(app, args).await?,
+        Command::List(args) => compute::instance::list(app, args).await?,
+        Command::Show(args) => compute::instance::show(app, args).await?,
+        Command::Start(args) => compute::instance::change(app, Start, args, false).await?,
+        Command::Delete(args) => compute::instance::change(app, Delete, args, false).await?,
+        Command::Stop(args) => {
+            compute::instance::change(app, Stop, args.change, args.force).await?
+        }
+        Command::Reboot(args) => {
+            compute::instance::change(app, Reboot, args.change, args.force).await?
+        }
+        Command::Sleep(verb) => compute::sleep::run(app, verb).await?,
+        Command::Rename(args) => compute::update::rename(app, args).await?,
+        Command::Update(args) => compute::update::update(app, args).await?,
+        Command::Rebuild(args) => compute::update::rebuild(app, args).await?,
         Command::Label(args) => label::run(app, args).await?,
-        Command::Top(args) => top::run(app, args).await?,
-        Command::PortForward(args) => port_forward::run(app, args).await?,
-        Command::SshConfig(args) => ssh::config::run(app, args).await?,
-        Command::Inventory(args) => ssh::inventory::run(app, args).await?,
+        Command::Top(args) => compute::top::run(app, args).await?,
+        Command::PortForward(args) => compute::guest_access::port_forward::run(app, args).await?,
+        Command::SshConfig(args) => compute::guest_access::ssh::config::run(app, args).await?,
+        Command::Inventory(args) => compute::guest_access::ssh::inventory::run(app, args).await?,
         Command::People(command) => dispatch_people(app, command).await?,
-        Command::Resize(args) => resize::run(app, args).await?,
-        Command::Console(args) => console::run(app, args).await?,
+        Command::Resize(args) => compute::resize::run(app, args).await?,
+        Command::Console(args) => compute::guest_access::console::run(app, args).await?,
         Command::Vm(command) => dispatch_vm(app, command).await?,
-        Command::Logs(args) => logs::run(app, args).await?,
-        Command::ScalingGroup(verb) => scaling_group::run(app, verb).await?,
-        Command::Scale(args) => scaling_group::scale(app, args).await?,
-        Command::Image(verb) => image::run(app, verb).await?,
-        Command::Snapshot(verb) => snapshot::run(app, verb).await?,
+        Command::Logs(args) => compute::guest_access::logs::run(app, args).await?,
+        Command::ScalingGroup(verb) => compute::scaling_group::run(app, verb).await?,
+        Command::Scale(args) => compute::scaling_group::scale(app, args).await?,
+        Command::Image(verb) => storage::image::run(app, verb).await?,
+        Command::Snapshot(verb) => storage::snapshot::run(app, verb).await?,
         Command::Disks(command) => dispatch_disks(app, command).await?,
-        Command::Type(verb) => instance_type::run(app, verb).await?,
-        Command::Invoice(verb) => invoice::run(app, verb).await?,
-        Command::Budget(verb) => budget::run(app, verb).await?,
-        Command::Credit(verb) => budget::credit(app, verb).await?,
-        Command::Price(verb) => price::run(app, verb).await?,
-        Command::Webhook(verb) => webhook::run(app, verb).await?,
-        Command::SshKey(verb) => ssh_key::run(app, verb).await?,
-        Command::Node(verb) => node::run(app, verb).await?,
-        Command::Cluster(verb) => cluster::run(app, verb).await?,
-        Command::Why(args) => why::run(app, args).await?,
-        Command::Explain(args) => explain::run(app, args).await?,
-        Command::Events(args) => event::run(app, args).await?,
+        Command::Type(verb) => compute::instance_type::run(app, verb).await?,
+        Command::Invoice(verb) => billing::invoice::run(app, verb).await?,
+        Command::Budget(verb) => billing::budget::run(app, verb).await?,
+        Command::Credit(verb) => billing::budget::credit(app, verb).await?,
+        Command::Price(verb) => billing::price::run(app, verb).await?,
+        Command::Webhook(verb) => site::webhook::run(app, verb).await?,
+        Command::SshKey(verb) => identity::ssh_key::run(app, verb).await?,
+        Command::Node(verb) => cluster::node::run(app, verb).await?,
+        Command::Cluster(verb) => cluster::cluster::run(app, verb).await?,
+        Command::Why(args) => compute::why::run(app, args).await?,
+        Command::Explain(args) => compute::explain::run(app, args).await?,
+        Command::Events(args) => cluster::event::run(app, args).await?,
         Command::Watch(args) => watch::run(app, args).await?,
-        Command::Networks(command) => networks::run(app, command).await?,
-        Command::SecurityGroup(verb) => security_group::run(app, verb).await?,
-        Command::Address(verb) => address::run(app, verb).await?,
-        Command::LoadBalancer(verb) => load_balancer::run(app, verb).await?,
-        Command::ExplainPath(args) => path::run(app, args).await?,
-        Command::Project(verb) => project::run(app, verb).await?,
-        Command::Principal(verb) => principal::run(app, verb).await?,
-        Command::AccessKey(verb) => access_key::run(app, verb).await?,
-        Command::WhoAmI => whoami::run(app).await?,
+        Command::Networks(command) => network::dispatch::run(app, command).await?,
+        Command::SecurityGroup(verb) => network::security_group::run(app, verb).await?,
+        Command::Address(verb) => network::address::run(app, verb).await?,
+        Command::LoadBalancer(verb) => network::load_balancer::run(app, verb).await?,
+        Command::ExplainPath(args) => network::path::run(app, args).await?,
+        Command::Project(verb) => identity::project::run(app, verb).await?,
+        Command::Principal(verb) => identity::principal::run(app, verb).await?,
+        Command::AccessKey(verb) => identity::access_key::run(app, verb).await?,
+        Command::WhoAmI => identity::whoami::run(app).await?,
         Command::Local(command) => dispatch_local(app, command).await?,
-        Command::Join(args) => join::run(app, args).await?,
-        Command::Tunnel(args) => tunnel::run(app, args).await?,
+        Command::Join(args) => cluster::join::run(app, args).await?,
+        Command::Tunnel(args) => compute::guest_access::tunnel::run(app, args).await?,
     }
     Ok(0)
 }
 
 async fn dispatch_vm(app: &App, command: Vm) -> Result<()> {
     match command {
-        Vm::Screen(args) => screen::run(app, args).await,
-        Vm::Screenshot(args) => screen::screenshot(app, args).await,
-        Vm::Password(args) => password::run(app, args).await,
-        Vm::Rescue(args) => rescue::begin(app, args).await,
-        Vm::Unrescue(args) => rescue::end(app, args).await,
-        Vm::Cd(verb) => cd::run(app, verb).await,
+        Vm::Screen(args) => compute::guest_access::screen::run(app, args).await,
+        Vm::Screenshot(args) => compute::guest_access::screen::screenshot(app, args).await,
+        Vm::Password(args) => compute::guest_access::password::run(app, args).await,
+        Vm::Rescue(args) => compute::rescue::begin(app, args).await,
+        Vm::Unrescue(args) => compute::rescue::end(app, args).await,
+        Vm::Cd(verb) => compute::cd::run(app, verb).await,
     }
 }
 
 async fn dispatch_local(app: &App, command: Local) -> Result<()> {
     match command {
-        Local::Web(args) => web::run(app, args).await,
-        Local::LaunchTemplate(verb) => launch_template::run(app, verb).await,
-        Local::Aws(verb) => aws::run(app, verb).await,
+        Local::Web(args) => site::web::run(app, args).await,
+        Local::LaunchTemplate(verb) => compute::launch_template::run(app, verb).await,
+        Local::Aws(verb) => site::aws::run(app, verb).await,
         Local::Context(verb) => context::run(app, verb),
         Local::Completion(args) => shell::completion(&args),
         Local::Man(args) => shell::man(&args),
@@ -469,21 +405,21 @@ async fn dispatch_local(app: &App, command: Local) -> Result<()> {
 
 async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {
     match command {
-        Disks::Volume(verb) => volume::run(app, verb).await,
-        Disks::Backup(verb) => backup::run(app, verb).await,
-        Disks::Move(args) => move_instance::run(app, args).await,
-        Disks::Operation(verb) => operation::run(app, verb).await,
+        Disks::Volume(verb) => storage::volume::run(app, verb).await,
+        Disks::Backup(verb) => storage::backup::run(app, verb).await,
+        Disks::Move(args) => compute::move_instance::run(app, args).await,
+        Disks::Operation(verb) => cluster::operation::run(app, verb).await,
     }
 }
 
 async fn dispatch_people(app: &App, command: People) -> Result<()> {
     match command {
-        People::Login(args) => login::run(app, args).await,
-        People::Logout => login::log_out(app, &app.client()?).await,
-        People::Invite(args) => user::invite(app, app.client()?, args).await,
-        People::User(verb) => user::run(app, &app.client()?, verb).await,
-        People::Customer(verb) => customer::run(app, &app.client()?, verb).await,
-        People::Site(verb) => site::run(app, &app.client()?, verb).await,
-        People::Mail(verb) => mail::run(app, &app.client()?, verb).await,
+        People::Login(args) => identity::login::run(app, args).await,
+        People::Logout => identity::login::log_out(app, &app.client()?).await,
+        People::Invite(args) => identity::person::invite(app, app.client()?, args).await,
+        People::User(verb) => identity::person::run(app, &app.client()?, verb).await,
+        People::Customer(verb) => billing::customer::run(app, &app.client()?, verb).await,
+        People::Site(verb) => site::site::run(app, &app.client()?, verb).await,
+        People::Mail(verb) => site::mail::run(app, &app.client()?, verb).await,
     }
 }

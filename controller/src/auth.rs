@@ -16,8 +16,9 @@ pub mod tls;
 pub mod token;
 pub mod totp;
 
-use nube_state::session::Session;
-use nube_state::{AccessRole, Kind, PrincipalKind, Project, State, access_key, project};
+use nube_state::identity::session::Session;
+use nube_state::identity::{access_key, project};
+use nube_state::{AccessRole, Kind, PrincipalKind, Project, State};
 use nube_types::{AccessKeyId, Name, PrincipalId, ProjectId};
 use sha2::{Digest, Sha256};
 use tonic::{Request, Status};
@@ -82,7 +83,7 @@ impl Caller {
                 return person::still_holds(state, id, self);
             }
             // The connection ends when the certificate expires.
-            let is_valid = |number| nube_state::operator::is_valid(state, number);
+            let is_valid = |number| nube_state::cluster::operator::is_valid(state, number);
             return self.certificate.is_none_or(is_valid);
         };
         if self
@@ -92,7 +93,8 @@ impl Caller {
             return false;
         }
         let key = state.access_keys.get(&id);
-        let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
+        let permissions =
+            key.and_then(|key| nube_state::identity::access_key::permissions(state, key));
         // A key without a project has cluster scope.
         let needed = match key.map(|key| key.project) {
             Some(None) => self.cell_role,
@@ -238,7 +240,7 @@ pub fn check(
                 let text = format!("role {} may not call this", identity.role.word());
                 return Err(Denied::Forbidden(text));
             }
-            if !nube_state::operator::is_valid(state, identity.installation) {
+            if !nube_state::cluster::operator::is_valid(state, identity.installation) {
                 return Err(Denied::Unauthenticated(REVOKED));
             }
             caller.certificate = Some(identity.installation);

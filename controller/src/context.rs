@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use nube_consensus::Handle;
-use nube_state::{Command, Outcome, State, site};
+use nube_state::site::site;
+use nube_state::{Command, Outcome, State};
 use nube_types::Shares;
 use tonic::Status;
 

@@ -7,8 +7,8 @@ use nube_state::command::{
     CreateSecurityGroup, InitCluster, LaunchInstances, NewInstance, Observed, RegisterImage,
     ReportInstances, ReportTargetHealth, TargetVerdict,
 };
-use nube_state::load_balancer::{HealthCheck, Listener};
-use nube_state::security_group::{Direction, Peer, Protocol};
+use nube_state::network::load_balancer::{HealthCheck, Listener};
+use nube_state::network::security_group::{Direction, Peer, Protocol};
 use nube_state::{
     Accelerator, Blob, Command, Datasource, DiskFormat, DiskUse, Envelope, Firmware,
     HostFailurePolicy, HostNeeds, Instance, InstanceStage, InstanceState, Isolation, NodeFacts,

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use nube_state::{State, books, member};
+use nube_state::State;
+use nube_state::billing::books;
+use nube_state::cluster::member;
 use nube_types::limits::WEBHOOK_URL_BYTES_MAX;
 use nube_types::net::{IpPrefix, is_public};
 use reqwest::{Client, Url};
@@ -37,7 +39,7 @@ impl Targets {
     pub fn from_state(state: &State) -> Self {
         let hosts = state.hosts().filter_map(|host| host.facts.overlay_address);
         let mut own: BTreeSet<_> = hosts.map(|bits| IpAddr::V4(bits.into())).collect();
-        let survey = &nube_state::uplink::current(state).survey;
+        let survey = &nube_state::network::uplink::current(state).survey;
         own.extend(survey.hosts.values().flat_map(|links| &links.addresses));
         own.extend(&survey.controllers);
         let mut names = BTreeSet::new();
@@ -171,7 +173,7 @@ pub fn cause(error: reqwest::Error) -> String {
 #[cfg(test)]
 mod test {
     use nube_state::Command;
-    use nube_state::uplink::{Links, Survey};
+    use nube_state::network::uplink::{Links, Survey};
     use nube_types::NodeId;
 
     use super::*;

@@ -77,7 +77,7 @@ pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
 /// The image alone decides between VM and container. Without `hardware`, the oldest that has the
 /// image's devices will do.
 pub fn driver(image: Option<&Image>, hardware: Option<Hardware>) -> Driver {
-    let oldest = image.map(|image| nube_state::hardware::oldest(image.devices()));
+    let oldest = image.map(|image| nube_state::compute::hardware::oldest(image.devices()));
     if image.is_some_and(Image::is_for_containers) {
         return Driver::Container;
     }
@@ -113,14 +113,14 @@ pub fn needs(request: &Request) -> HostNeeds {
 /// Reconstructs an instance's scheduling request.
 pub fn current_request(state: &State, instance: &Instance) -> Request {
     let reserved = instance.reserved();
-    let image = nube_state::instance::pinned::total(instance);
+    let image = nube_state::compute::instance::pinned::total(instance);
     let disk = Mib(reserved.disk.0.saturating_add(image.0));
     of_instance(state, instance, (reserved.vcpus, reserved.memory, disk))
 }
 
 /// The disk space of a new instance with its image, which the chosen host may not have yet.
 pub fn with_image(state: &State, image: ImageId, disk: Mib) -> Mib {
-    let image = nube_state::instance::pinned::size(state, image).unwrap_or_default();
+    let image = nube_state::compute::instance::pinned::size(state, image).unwrap_or_default();
     Mib(disk.0.saturating_add(image.0))
 }
 
@@ -196,8 +196,8 @@ pub fn choose_many(
     };
     // Fill the preferred hosts first, and then all. Hosts are excluded once for all instances,
     // because an upgrade can put every host in `avoid`.
-    let unfit =
-        nube_state::uplink::hosts_lacking_interfaces(state).filter(|node| !avoid.contains(node));
+    let unfit = nube_state::network::uplink::hosts_lacking_interfaces(state)
+        .filter(|node| !avoid.contains(node));
     fleet.without(
         &Vec::from_iter(unfit.chain(avoid.iter().copied())),
         &mut fill,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use nube_state::person::Identity;
-use nube_state::person::login::Claims;
-use nube_state::site;
+use nube_state::identity::person::Identity;
+use nube_state::identity::person::login::Claims;
+use nube_state::site::site;
 use reqwest::{RequestBuilder, Url};
 use serde_json::Value;
 

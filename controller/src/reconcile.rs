@@ -21,8 +21,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nube_consensus::ProposeError;
+use nube_state::cluster::hash_check;
 use nube_state::command::InitCluster;
-use nube_state::{Command, Envelope, Outcome, State, hash_check};
+use nube_state::{Command, Envelope, Outcome, State};
 use nube_types::limits::{NODE_SEEN_COMMIT_MS, TICK_MS};
 use nube_types::{NetworkId, NodeId, ProjectId, TimestampMs};
 use tokio::time::{Instant, MissedTickBehavior, interval};

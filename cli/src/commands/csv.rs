@@ -1,7 +1,7 @@
 //! `-o csv` is refused before a command can change anything. These are the exceptions.
 
-use super::aws::args::Aws;
-use super::invoice::args::Invoice;
+use super::billing::invoice::args::Invoice;
+use super::site::aws::args::Aws;
 use super::{Command, Local, Vm};
 
 /// Whether the command prints CSV, ignores the format, or reports other errors first.

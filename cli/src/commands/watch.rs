@@ -10,7 +10,7 @@ use nube_proto::v1::{Change, WatchRequest, WatchResponse};
 
 use super::App;
 use crate::args::Format;
-use crate::commands::event::args::Watch;
+use crate::commands::cluster::event::args::Watch;
 use crate::output::print;
 use crate::output::progress::warn;
 use crate::output::table::{Style, Tone, paint};
@@ -97,7 +97,8 @@ pub struct ChangeSummary {
 
 #[cfg(test)]
 mod test {
-    use super::super::{event, instance, node};
+    use super::super::cluster::{event, node};
+    use super::super::compute::instance;
     use super::*;
     use nube_proto::v1::change::Object;
     use nube_proto::v1::{InstanceState, NodeState};

@@ -8,13 +8,14 @@ use nube_proto::agent::v1::{
     Desired, DesiredInstance, InstanceSpec, KeyChanges, Media, Port, WarmImages,
 };
 use nube_proto::machine;
-use nube_state::instance::{keys, resize};
-use nube_state::operation::moves;
-use nube_state::uplink;
-use nube_state::{
-    Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, hardware, instance_type,
-    subnet, version, volume,
-};
+use nube_state::cluster::operation::moves;
+use nube_state::cluster::version;
+use nube_state::compute::instance::{keys, resize};
+use nube_state::compute::{hardware, instance_type};
+use nube_state::network::subnet;
+use nube_state::network::uplink;
+use nube_state::storage::volume;
+use nube_state::{Blob, DesiredState, Eviction, Image, Instance, Snapshot, State};
 use nube_types::hardware::{Hardware, Os};
 use nube_types::{InstanceId, NodeId};
 

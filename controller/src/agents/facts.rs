@@ -196,8 +196,9 @@ fn observed(reported: &ObservedInstance, version: u32) -> Result<Observed, Statu
         reason: cut(&reported.reason, REASON_BYTES_MAX),
         found_dead: reported.found_dead,
         reboot_count: reported.reboot_count,
-        failed_generation: Some(reported.failed_generation)
-            .filter(|generation| *generation > 0 && version >= nube_state::version::CONTINUITY),
+        failed_generation: Some(reported.failed_generation).filter(|generation| {
+            *generation > 0 && version >= nube_state::cluster::version::CONTINUITY
+        }),
     })
 }
 
@@ -274,7 +275,7 @@ pub fn tpm_state<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
 }
 
 fn storable<'a>(state: &nube_state::State, sent: &'a [u8], bytes_max: usize) -> &'a [u8] {
-    use nube_state::version;
+    use nube_state::cluster::version;
     match sent.len() <= bytes_max && version::current(state) >= version::HARDWARE {
         true => sent,
         false => &[],
@@ -313,7 +314,7 @@ fn stage(number: i32, version: u32) -> InstanceStage {
         Ok(v1::InstanceStage::Boot) => InstanceStage::Boot,
         Ok(v1::InstanceStage::Running) => InstanceStage::Running,
         Ok(v1::InstanceStage::Continued) => InstanceStage::Continued,
-        Ok(v1::InstanceStage::Paused) if version >= nube_state::version::PAUSED => {
+        Ok(v1::InstanceStage::Paused) if version >= nube_state::cluster::version::PAUSED => {
             InstanceStage::Paused
         }
         _ => InstanceStage::None,

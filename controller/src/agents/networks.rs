@@ -12,12 +12,10 @@ use nube_proto::agent::v1::{
 };
 use nube_proto::networks::assemble;
 use nube_state::change_log::Item;
-use nube_state::security_group::{Direction, Peer};
-use nube_state::uplink::{self, external};
-use nube_state::{
-    Instance, LoadBalancer, Network, SecurityRule, State, address, load_balancer, network,
-    route_table, security_group, subnet,
-};
+use nube_state::network::security_group::{Direction, Peer};
+use nube_state::network::uplink::{self, external};
+use nube_state::network::{address, load_balancer, network, route_table, security_group, subnet};
+use nube_state::{Instance, LoadBalancer, Network, SecurityRule, State};
 use nube_types::{NetworkId, NodeId, SecurityGroupId};
 
 use crate::wire::convert;

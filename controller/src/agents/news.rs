@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use nube_state::command::{InstanceTraffic, ReportTargetHealth, ReportTraffic, TargetVerdict};
-use nube_state::{DesiredState, State, load_balancer};
+use nube_state::network::load_balancer;
+use nube_state::{DesiredState, State};
 use nube_types::{InstanceId, LoadBalancerId, NodeId};
 
 /// Whether this placement is on the node, or was evicted from it and is not cleaned up yet.

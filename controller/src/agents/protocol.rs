@@ -17,8 +17,9 @@ use nube_proto::agent::v1::{
     AgentMessage, HealthReport, KeyReport, Leadership, Report, ReportAck, Resume, SleepReport,
     StorageReport, TrafficReport, WarmImages,
 };
-use nube_state::instance::keys;
-use nube_state::{Command, NodeFacts, Outcome, State, member, trust};
+use nube_state::cluster::{member, trust};
+use nube_state::compute::instance::keys;
+use nube_state::{Command, NodeFacts, Outcome, State};
 use nube_types::NodeId;
 use tonic::Status;
 
@@ -347,7 +348,7 @@ impl AgentSession {
             return Ok(());
         }
         if let Some(report) = self.waiting.take() {
-            let version = nube_state::version::current(controller_view.state);
+            let version = nube_state::cluster::version::current(controller_view.state);
             let command = Command::ReportInstances(facts::report(self.node, &report, version)?);
             self.under_way = Some(UnderWay::Report {
                 agent_epoch: report.agent_epoch,

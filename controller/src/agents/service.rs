@@ -8,7 +8,8 @@ use nube_proto::agent::v1::agent_service_server::AgentService;
 use nube_proto::agent::v1::{
     AgentMessage, BlobChunk, ControllerMessage, FetchBlobRequest, StreamDown, StreamUp,
 };
-use nube_state::{State, trust};
+use nube_state::State;
+use nube_state::cluster::trust;
 use nube_types::NodeId;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

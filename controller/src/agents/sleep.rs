@@ -1,7 +1,7 @@
 //! The sleep settings that hosts receive, and the commands for their journals.
 
 use nube_proto::agent::v1::{DesiredSleep, SleepJournal, SleepReport};
-use nube_state::instance::sleep::{self, ReportSleep, Request};
+use nube_state::compute::instance::sleep::{self, ReportSleep, Request};
 use nube_state::{DesiredState, Instance, State};
 use nube_types::limits::REASON_BYTES_MAX;
 use nube_types::sleep::Entry;

@@ -5,12 +5,13 @@ use std::net::Ipv4Addr;
 use nube_proto::agent::v1::{
     DesiredInstance, DesiredMove, DesiredVolume, MoveStep, StorageReport, VolumeSource, VolumeUser,
 };
-use nube_state::backup::{self, job};
+use nube_state::cluster::operation;
+use nube_state::cluster::operation::moves::{self, MoveResult, Task};
 use nube_state::command::ReportStorage;
-use nube_state::operation::moves::{self, MoveResult, Task};
-use nube_state::volume::host::VolumeResult;
-use nube_state::volume::{self, Remnant, Source};
-use nube_state::{Blob, Instance, Operation, State, Volume, operation};
+use nube_state::storage::backup::{self, job};
+use nube_state::storage::volume::host::VolumeResult;
+use nube_state::storage::volume::{self, Remnant, Source};
+use nube_state::{Blob, Instance, Operation, State, Volume};
 use nube_types::limits::{INSTANCES_MAX, REASON_BYTES_MAX};
 use nube_types::{InstanceId, NodeId, VolumeId};
 use tonic::Status;

@@ -10,8 +10,9 @@ use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_proto::agent::v1::{
     Desired, DesiredMove, DesiredVolume, NetworkChange, NetworkChanges, Resume,
 };
+use nube_state::State;
 use nube_state::change_log::Scope;
-use nube_state::{State, network};
+use nube_state::network::network;
 use nube_types::limits::DIGEST_EVERY_MS;
 use nube_types::{NetworkId, NodeId};
 

@@ -6,8 +6,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use nube_proto::agent::v1::WarmImages;
+use nube_state::State;
 use nube_state::change_log::Scope;
-use nube_state::{State, network};
+use nube_state::network::network;
 use nube_types::{NetworkId, NodeId};
 use tokio::time::{Instant, sleep_until};
 

@@ -13,16 +13,17 @@ use std::ops::Deref;
 
 use futures::future::BoxFuture;
 use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON, Mutation};
+use nube_state::cluster::version;
 use nube_state::command::Labeled;
 use nube_state::{
-    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply,
-    request, version,
+    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply, request,
 };
 use nube_types::{Labels, RequestId};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::{quote, resolve};
+use super::billing::quote;
+use super::resolve;
 use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
@@ -399,8 +400,11 @@ impl Attempt<'_> {
     /// The cluster's operators can still work in a suspended project.
     fn unless_suspended(&self, state: &State, command: Command) -> Result<Command, Status> {
         if self.permit.cell_role.is_none() {
-            let checked =
-                nube_state::account::suspension::check(state, self.permit.project, &command);
+            let checked = nube_state::billing::account::suspension::check(
+                state,
+                self.permit.project,
+                &command,
+            );
             checked.map_err(|refusal| status::from_refusal(&refusal))?;
         }
         Ok(command)

@@ -4,9 +4,11 @@
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use nube_state::network::{address, network, security_group};
+use nube_state::storage::image;
 use nube_state::{
     Address, Image, Instance, Kind, LoadBalancer, Network, Node, Principal, Project, Resource,
-    SecurityGroup, SshKey, State, address, image, network, security_group,
+    SecurityGroup, SshKey, State,
 };
 use nube_types::{AddressId, NetworkId, ProjectId, SecurityGroupId, SubnetId};
 use tonic::Status;

@@ -17,7 +17,7 @@ pub struct Identity {
     /// The name in the certificate. It appears in the audit log.
     pub name: String,
     /// For an agent, the installation number, or zero if `bootstrap` created the host. For an
-    /// operator, the certificate's number (see `nube_state::operator`).
+    /// operator, the certificate's number (see `nube_state::cluster::operator`).
     pub installation: u64,
     /// Expiry, in seconds since the epoch.
     pub expires_s: u64,
@@ -84,7 +84,7 @@ pub fn operator_name(number: u64) -> String {
 /// The name for an operator certificate that is issued offline.
 pub fn new_operator_name() -> String {
     let now_s = crate::time::wall().seconds();
-    operator_name(nube_state::operator::number(now_s, rand::random()))
+    operator_name(nube_state::cluster::operator::number(now_s, rand::random()))
 }
 
 /// The SAN of a certificate.

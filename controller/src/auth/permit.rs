@@ -6,7 +6,7 @@
 
 use std::ops::Deref;
 
-use nube_state::person::change::ChangePerson;
+use nube_state::identity::person::change::ChangePerson;
 use nube_state::{AccessKey, AccessRole, Command};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Status};

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nube_state::AccessKey;
-use nube_state::session::Session;
+use nube_state::identity::session::Session;
 use nube_types::{AccessKeyId, TimestampMs};
 
 use super::Credentials;

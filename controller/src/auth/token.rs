@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use nube_state::invitation::InvitationKey;
+use nube_state::identity::invitation::InvitationKey;
 use nube_types::{PrincipalId, ProjectId};
 
 use super::secret::Secret;

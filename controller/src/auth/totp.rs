@@ -1,7 +1,7 @@
 //! One-time codes (RFC 6238) and recovery codes, all derived from a person's seed.
 
 use data_encoding::BASE32_NOPAD;
-use nube_state::person::{Code, RECOVERY_CODES};
+use nube_state::identity::person::{Code, RECOVERY_CODES};
 use nube_types::PrincipalId;
 use ring::hmac;
 

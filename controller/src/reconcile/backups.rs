@@ -10,11 +10,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use nube_proto::agent::v1::{BackupIndex, BackupMade, BackupTarget, open_stream};
 use nube_proto::v1;
-use nube_state::backup::job::{self, Files};
-use nube_state::backup::{self, Origin, schedule};
-use nube_state::operation::moves::{self, Step};
-use nube_state::volume::{Source, Volume};
-use nube_state::{Blob, Command, Operation, Outcome, State, operation};
+use nube_state::cluster::operation;
+use nube_state::cluster::operation::moves::{self, Step};
+use nube_state::storage::backup::job::{self, Files};
+use nube_state::storage::backup::{self, Origin, schedule};
+use nube_state::storage::volume::{Source, Volume};
+use nube_state::{Blob, Command, Operation, Outcome, State};
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 use nube_types::{ImageId, InstanceId, Mib, OperationId, ProjectId, Rotation};
 use tokio::time::Instant;
@@ -435,8 +436,8 @@ impl Job<'_> {
 
 #[cfg(test)]
 mod test {
-    use nube_state::backup::job::BackupJob;
-    use nube_state::operation::{Status, Work};
+    use nube_state::cluster::operation::{Status, Work};
+    use nube_state::storage::backup::job::BackupJob;
     use nube_types::{Name, TimestampMs};
 
     use super::*;

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use nube_state::{Command, Outcome, State, archive, budget, closing, codec};
+use nube_state::billing::{archive, budget, closing};
+use nube_state::{Command, Outcome, State, codec};
 use nube_types::limits::TICK_MS;
 
 use super::{leading_term, propose};

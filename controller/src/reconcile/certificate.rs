@@ -15,8 +15,8 @@ use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, ExternalAccountKey,
     HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
-use nube_state::site::{self, OrderStep, RecordOrder, Site};
-use nube_state::version;
+use nube_state::cluster::version;
+use nube_state::site::site::{self, OrderStep, RecordOrder, Site};
 use nube_state::{Command, Outcome, State};
 use reqwest::Url;
 

@@ -1,8 +1,9 @@
 //! Plans a new cluster's first entry, raises the cluster version and confirms cluster time.
 
+use nube_state::cluster::clock;
+use nube_state::cluster::version::{self, RaiseClusterVersion};
 use nube_state::command::InitCluster;
-use nube_state::version::{self, RaiseClusterVersion};
-use nube_state::{Command, State, clock};
+use nube_state::{Command, State};
 use nube_types::TimestampMs;
 
 /// Cluster time within this distance of a synchronized clock is right.
@@ -32,7 +33,7 @@ pub fn confirm_clock(state: &State, synchronized: Option<TimestampMs>) -> Option
 
 #[cfg(test)]
 mod test {
-    use nube_state::books::{self, Books};
+    use nube_state::billing::books::{self, Books};
 
     use super::*;
 

@@ -4,8 +4,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use nube_state::uplink::{self, Links, Survey};
-use nube_state::{Command, State, network};
+use nube_state::network::network;
+use nube_state::network::uplink::{self, Links, Survey};
+use nube_state::{Command, State};
 use nube_types::limits::TICK_MS;
 use tokio::time::Instant;
 

@@ -10,8 +10,8 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Message, SmtpTransport, Transport};
 use nube_proto::v1::BudgetAction;
-use nube_state::mail::{self, ChangeMail, LowFunds, Mail};
-use nube_state::site::{self, MailServer};
+use nube_state::site::mail::{self, ChangeMail, LowFunds, Mail};
+use nube_state::site::site::{self, MailServer};
 use nube_state::{Command, State};
 use nube_types::{Nanos, ProjectId};
 use reqwest::Url;
@@ -203,7 +203,7 @@ pub fn plan(state: &State) -> Vec<Command> {
         .iter()
         .filter(|invoice| mail::due_reminder(state, invoice).is_some());
     // A restore loses the latest paid marks, so reminders wait with the next invoice.
-    let overdue = overdue.filter(|_| !nube_state::invoice::numbering::is_awaited(state));
+    let overdue = overdue.filter(|_| !nube_state::billing::invoice::numbering::is_awaited(state));
     let unwarned = state
         .accounts
         .iter()
@@ -243,8 +243,8 @@ pub async fn remind_and_warn(context: SharedContext) {
 
 #[cfg(test)]
 mod test {
+    use nube_state::cluster::version::RaiseClusterVersion;
     use nube_state::command::AddCredit;
-    use nube_state::version::RaiseClusterVersion;
 
     use super::*;
     use crate::fixture::{ClusterFixture, NETWORK, PROJECT};

@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use nube_consensus::Status;
-use nube_state::member::{NewMember, RegisterMembers};
-use nube_state::{Command, State, member};
+use nube_state::cluster::member;
+use nube_state::cluster::member::{NewMember, RegisterMembers};
+use nube_state::{Command, State};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::config;

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use nube_proto::host::is_older_qemu;
 use nube_scheduler::{Fleet, Request};
-use nube_state::operation::moves::Step;
-use nube_state::operation::moves::begin::{self, Load};
-use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State, hardware, operation};
+use nube_state::cluster::operation;
+use nube_state::cluster::operation::moves::Step;
+use nube_state::cluster::operation::moves::begin::{self, Load};
+use nube_state::compute::hardware;
+use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State};
 use nube_types::{ImageId, NodeId, ProjectId, Rotation};
 
 use super::{leading_term, propose, scaling};

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use nube_state::person::Person;
-use nube_state::person::change::ChangePerson;
-use nube_state::{Command, State, site};
+use nube_state::identity::person::Person;
+use nube_state::identity::person::change::ChangePerson;
+use nube_state::site::site;
+use nube_state::{Command, State};
 use nube_types::PrincipalId;
 
 use super::delivery::Queue;

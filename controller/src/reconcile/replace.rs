@@ -2,10 +2,10 @@
 //! No I/O: the caller proposes the commands.
 
 use nube_scheduler::{Fleet, Host, Request};
-use nube_state::eviction::{FenceNode, ReplaceInstance};
-use nube_state::{
-    Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State, uplink, volume,
-};
+use nube_state::compute::eviction::{FenceNode, ReplaceInstance};
+use nube_state::network::uplink;
+use nube_state::storage::volume;
+use nube_state::{Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State};
 use nube_types::NodeId;
 
 use crate::placement;

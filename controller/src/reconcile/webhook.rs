@@ -5,8 +5,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nube_billing::rfc3339;
-use nube_state::webhook::{self, Delivery, Notice, RecordDelivery, WebhookKey};
-use nube_state::{Command, State, account};
+use nube_state::billing::account;
+use nube_state::site::webhook::{self, Delivery, Notice, RecordDelivery, WebhookKey};
+use nube_state::{Command, State};
 use ring::hmac;
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use nube_consensus::StateMachine;
-use nube_state::hash_check::Divergence;
+use nube_state::cluster::hash_check::Divergence;
 use nube_state::{Change, CodecError, Outcome, State, codec};
 use nube_types::TimestampMs;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nube_state::upload;
+use nube_state::storage::upload;
 use nube_types::limits::{COLLECT_AGE_MS, COLLECT_EVERY_MS};
 
 use crate::context::SharedContext;

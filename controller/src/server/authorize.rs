@@ -147,7 +147,7 @@ where
 
 /// The header from which clients learn of new and removed controllers.
 fn controllers(state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
-    let members = nube_state::member::present(state).map(|member| member.address.as_str());
+    let members = nube_state::cluster::member::present(state).map(|member| member.address.as_str());
     let list = members.collect::<Vec<_>>().join(",").try_into().ok()?;
     Some((
         http::HeaderName::from_static(nube_proto::CONTROLLERS_METADATA),

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use nube_consensus::{Role, Status};
-use nube_state::{InstanceState, State, operation};
+use nube_state::cluster::operation;
+use nube_state::{InstanceState, State};
 use nube_telemetry::endpoint::{self, Source};
 use nube_telemetry::prometheus_client::registry::Registry;
 use nube_telemetry::writer::{MetricsWriter, collect};
@@ -315,7 +316,7 @@ fn site(writer: &mut MetricsWriter<'_>, state: &State) {
         failing.count(),
     );
     let failures =
-        nube_state::site::certificate(state).map_or(0, |certificate| certificate.failures);
+        nube_state::site::site::certificate(state).map_or(0, |certificate| certificate.failures);
     writer.gauge(
         "nube_site_certificate_failures",
         "ACME orders that have failed in a row",

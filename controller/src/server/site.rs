@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nube_state::site::{self, Certificate};
+use nube_state::site::site::{self, Certificate};
 use reqwest::Url;
 use tokio::time::Instant;
 

@@ -76,7 +76,7 @@ pub(crate) struct Host {
     pub(crate) memory_mib: u64,
     pub(crate) disk_mib: u64,
     pub(crate) labels: Labels,
-    /// The host's current installation (see `nube_state::trust`).
+    /// The host's current installation (see `nube_state::cluster::trust`).
     pub(crate) installation: u64,
 }
 

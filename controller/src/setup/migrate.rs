@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_state::{State, codec, member};
+use nube_state::cluster::member;
+use nube_state::{State, codec};
 
 use crate::auth::tls::Tls;
 use crate::config::Config;

@@ -12,7 +12,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use nube_state::{AccessKey, State, access_key, codec};
+use nube_state::identity::access_key;
+use nube_state::{AccessKey, State, codec};
 use serde::Serialize;
 
 use crate::auth::secret;
@@ -80,7 +81,7 @@ struct SleepingKey {
 
 fn billing_note(state: &State) -> String {
     let time = nube_billing::rfc3339(state.time);
-    let next = nube_state::invoice::numbering::next(state);
+    let next = nube_state::billing::invoice::numbering::next(state);
     format!(
         "Usage, top-ups, paid marks, credit notes and invoices from after {time} are missing. If \
          invoices may have been issued since, none is issued until you give the next unused number, \

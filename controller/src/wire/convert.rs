@@ -15,7 +15,7 @@ pub mod uplink;
 use nube_billing::quote::Quote;
 use nube_proto::v1;
 use nube_state as state;
-use nube_state::instance::resize;
+use nube_state::compute::instance::resize;
 use nube_state::{DesiredState, Kind, Reason, State};
 use nube_types::{Labels, Mib, Nanos, ProjectId};
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use nube_billing::{UtcDay, UtcMonth};
-use nube_state::instance::behavior::Behavior;
+use nube_state::compute::instance::behavior::Behavior;
 use nube_types::limits::{DESCRIPTION_CHARS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use nube_types::net::InvalidPrefix;
 use nube_types::{Labels, Name, Nanos, label};
@@ -84,7 +84,7 @@ pub fn instance_type(text: &str) -> String {
 
 /// The name of the type that a name or an alias stands for.
 pub fn type_or_alias(state: &nube_state::State, text: &str) -> String {
-    nube_state::instance_type::unalias(state, instance_type(text))
+    nube_state::compute::instance_type::unalias(state, instance_type(text))
 }
 
 /// Returns `None` for an empty text. Keeps an oversized one out of the log; `apply` checks more.

@@ -1,9 +1,13 @@
 //! Applies a log entry to the state. All commands go through here.
 
+use crate::billing::invoice;
+use crate::cluster::{clock, event, hash_check};
 use crate::command::{Command, Envelope, When};
+use crate::compute::instance;
 use crate::outcome::{Outcome, Refusal};
+use crate::request;
 use crate::state::State;
-use crate::{clock, event, hash_check, instance, invoice, kept, request};
+use crate::storage::kept;
 
 /// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
@@ -22,7 +26,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     if is_just_restored {
         instance::update::postpone_expiries(state);
         invoice::numbering::review_restore(state);
-        crate::volume::host::review_restore(state);
+        crate::storage::volume::host::review_restore(state);
     }
     if let Some(request) = &envelope.request
         && let Some(earlier_outcome) = request::recall(state, request)

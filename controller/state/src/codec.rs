@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::PriceBook;
 use nube_types::{ProjectId, TimestampMs};
 
-use crate::archive::Contents;
+use crate::billing::archive::Contents;
 use crate::command::Envelope;
 use crate::outcome::Outcome;
 use crate::state::{Cluster, Derived, State};
@@ -185,7 +185,7 @@ impl Meta {
             time: state.time,
             cluster: state.cluster,
             mac_count: state.mac_count,
-            prices: crate::price::singleton(state),
+            prices: crate::billing::price::singleton(state),
             placement_revision: state.placement_revision,
             network_number_max: state.network_number_max,
             events_forgotten: state.events_forgotten.clone(),
@@ -265,6 +265,6 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
 /// because the store has them already.
 fn finish(state: &mut State) {
     state.take_changes();
-    crate::price::load(state);
+    crate::billing::price::load(state);
     state.derived = Derived::rebuild(state);
 }

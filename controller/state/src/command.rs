@@ -16,87 +16,99 @@ use nube_types::{
     SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
 };
 
-pub use crate::access_key::CreateAccessKey;
-pub use crate::account::AddCredit;
-pub use crate::address::command::{AllocateAddress, AssociateAddress};
-pub use crate::adoption::{AdoptInstance, AdoptVolume, DiscardDisk};
-use crate::archive::ArchiveRows;
-use crate::backup::job::Files;
-pub use crate::backup::job::StartBackup;
-pub use crate::backup::schedule::SetBackupSchedule;
-use crate::backup::{self, Origin};
-use crate::budget::Budget;
-use crate::closing::IssueInvoices;
-use crate::event::Note;
-use crate::eviction::{FenceNode, ReplaceInstance};
-use crate::exec::NoteExec;
-use crate::exposed_port::{self, ExposePort};
-use crate::hash_check::CheckStateHash;
-use crate::image::Blob;
-pub use crate::image::command::RegisterImage;
-use crate::image::{DeleteImageVersions, OfferImage};
-pub use crate::instance::command::{
+pub use crate::billing::account::AddCredit;
+use crate::billing::archive::ArchiveRows;
+use crate::billing::budget::Budget;
+use crate::billing::closing::IssueInvoices;
+pub use crate::billing::invoice::credit::CreditInvoice;
+pub use crate::billing::price::ApplyPrices;
+pub use crate::billing::traffic::{InstanceTraffic, ReportTraffic};
+use crate::billing::{account, archive, budget, closing, invoice, price, traffic};
+pub use crate::cluster::adoption::{AdoptInstance, AdoptVolume, DiscardDisk};
+use crate::cluster::event::Note;
+use crate::cluster::hash_check::CheckStateHash;
+use crate::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
+use crate::cluster::member::{RegisterMembers, RemoveMember};
+pub use crate::cluster::node::command::{SetNodeLabels, SetNodeReachable};
+use crate::cluster::node::overcommit::{self, Overcommit};
+use crate::cluster::operation;
+use crate::cluster::operation::moves::begin;
+pub use crate::cluster::operation::moves::begin::{EvacuateNode, MoveInstance};
+use crate::cluster::operation::task::{self, StartTask};
+use crate::cluster::operator::RevokeOperatorCertificates;
+use crate::cluster::trust::{Ceiling, RemoveNode};
+use crate::cluster::version::RaiseClusterVersion;
+use crate::cluster::{
+    adoption, clock, hash_check, join_token, member, node, operator, trust, version,
+};
+use crate::compute::eviction::{FenceNode, ReplaceInstance};
+use crate::compute::exec::NoteExec;
+pub use crate::compute::instance::command::{
     ChangeInstance, LaunchInstances, LaunchOptions, NewInstance, Observed, PowerAction,
     ReportInstances,
 };
-pub use crate::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
-pub use crate::instance::media::ChangeMedia;
-pub use crate::instance::rebuild::RebuildInstance;
-use crate::instance::resize::ResizeInstance;
-pub use crate::instance::update::UpdateInstance;
-use crate::invitation::{self, InvitationKey, Invite};
-pub use crate::invoice::credit::CreditInvoice;
-use crate::join_token::{CreateJoinToken, RedeemJoinToken};
+pub use crate::compute::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
+pub use crate::compute::instance::media::ChangeMedia;
+pub use crate::compute::instance::rebuild::RebuildInstance;
+use crate::compute::instance::resize::ResizeInstance;
+pub use crate::compute::instance::update::UpdateInstance;
+use crate::compute::launch_template;
+pub use crate::compute::scaling_group::autoscale::AutoscaleGroup;
+pub use crate::compute::scaling_group::change::{
+    CreateScalingGroup, PolicyChange, UpdateScalingGroup,
+};
+pub use crate::compute::scaling_group::step::StepScalingGroup;
+use crate::compute::{eviction, exec, instance, instance_type, scaling_group};
+pub use crate::identity::access_key::CreateAccessKey;
+use crate::identity::invitation::{self, InvitationKey, Invite};
+pub use crate::identity::onboarding::OnboardProject;
+use crate::identity::person;
+use crate::identity::person::change::ChangePerson;
+use crate::identity::person::login::LogIn;
+pub use crate::identity::principal::{CreatePrincipal, SetRole};
+pub use crate::identity::project::command::{CreateProject, SetProjectIsolation};
+use crate::identity::session::{self, Session};
+pub use crate::identity::ssh_key::ImportSshKey;
+use crate::identity::{access_key, onboarding, principal, project, ssh_key};
 pub use crate::label::SetLabels;
 pub use crate::label::along::Labeled;
-pub use crate::load_balancer::command::{
+pub use crate::network::address::command::{AllocateAddress, AssociateAddress};
+use crate::network::exposed_port::{self, ExposePort};
+pub use crate::network::load_balancer::command::{
     CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
 };
-use crate::mail::{self, ChangeMail};
-use crate::member::{RegisterMembers, RemoveMember};
-pub use crate::network::command::CreateNetwork;
-pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
-use crate::node::overcommit::{self, Overcommit};
-pub use crate::onboarding::OnboardProject;
-pub use crate::operation::moves::begin::{EvacuateNode, MoveInstance};
-use crate::operation::task::{self, StartTask};
-use crate::operation::{self, moves::begin};
-use crate::operator::RevokeOperatorCertificates;
-use crate::person::{self, change::ChangePerson, login::LogIn};
-pub use crate::price::ApplyPrices;
-pub use crate::principal::{CreatePrincipal, SetRole};
-pub use crate::project::command::{CreateProject, SetProjectIsolation};
-pub use crate::scaling_group::autoscale::AutoscaleGroup;
-pub use crate::scaling_group::change::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
-pub use crate::scaling_group::step::StepScalingGroup;
-pub use crate::security_group::command::{
+pub use crate::network::network::command::CreateNetwork;
+pub use crate::network::security_group::command::{
     AddSecurityRule, ChangeSecurityRules, CreateSecurityGroup,
 };
-use crate::session::{self, Session};
-use crate::site::{self, RecordOrder};
-use crate::snapshot::CreateSnapshot;
-pub use crate::ssh_key::ImportSshKey;
-pub use crate::state::InitCluster;
-pub use crate::subnet::CreateSubnet;
-pub use crate::tick::{NodeSeen, Tick};
-pub use crate::traffic::{InstanceTraffic, ReportTraffic};
-use crate::trust::{Ceiling, RemoveNode};
-use crate::uplink;
-use crate::upload::NoteUpload;
-use crate::version::RaiseClusterVersion;
-use crate::volume;
-pub use crate::volume::attach::{AttachVolume, LaunchWithVolumes};
-pub use crate::volume::change::{CreateVolume, UpdateVolume};
-pub use crate::volume::host::ReportStorage;
-use crate::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
-use crate::{
-    InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address,
-    adoption, archive, budget, clock, closing, eviction, exec, gateway, hash_check, image,
-    instance, instance_type, invoice, join_token, label, load_balancer, member, network, node,
-    onboarding, operator, price, principal, project, route_table, scaling_group, security_group,
-    snapshot, ssh_key, state, subnet, tick, traffic, trust, upload, version, webhook,
+pub use crate::network::subnet::CreateSubnet;
+use crate::network::uplink;
+use crate::network::{
+    address, gateway, load_balancer, network, route_table, security_group, subnet,
 };
-use crate::{aws, launch_template, nat_gateway, prefix_list};
+use crate::network::{nat_gateway, prefix_list};
+use crate::site::aws;
+use crate::site::mail::{self, ChangeMail};
+use crate::site::site::{self, RecordOrder};
+use crate::site::webhook;
+use crate::site::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
+pub use crate::state::InitCluster;
+use crate::storage::backup::job::Files;
+pub use crate::storage::backup::job::StartBackup;
+pub use crate::storage::backup::schedule::SetBackupSchedule;
+use crate::storage::backup::{self, Origin};
+use crate::storage::image::Blob;
+pub use crate::storage::image::command::RegisterImage;
+use crate::storage::image::{DeleteImageVersions, OfferImage};
+use crate::storage::snapshot::CreateSnapshot;
+use crate::storage::upload::NoteUpload;
+use crate::storage::volume;
+pub use crate::storage::volume::attach::{AttachVolume, LaunchWithVolumes};
+pub use crate::storage::volume::change::{CreateVolume, UpdateVolume};
+pub use crate::storage::volume::host::ReportStorage;
+use crate::storage::{image, snapshot, upload};
+pub use crate::tick::{NodeSeen, Tick};
+use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
 
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

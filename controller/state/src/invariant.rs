@@ -13,11 +13,14 @@ use nube_billing::{Subject, UsageInterval};
 use nube_types::limits::{JOIN_TOKENS_MAX, LOGINS_PER_PERSON_MAX, MEMBERS_REMOVED_KEPT};
 use nube_types::ssh;
 
-use crate::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
-use crate::join_token::{JoinRole, Joined};
-use crate::project::Project;
+use crate::billing::{budget, invoice, ledger};
+use crate::cluster::join_token::{JoinRole, Joined};
+use crate::compute::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
+use crate::identity::project::Project;
+use crate::identity::session;
+use crate::network::overlay;
 use crate::state::{Derived, State};
-use crate::{budget, codec, invoice, label, ledger, overlay, reference, session};
+use crate::{codec, label, reference};
 
 /// Returns every broken invariant as a sentence that starts with its number.
 pub fn broken(state: &State) -> Vec<String> {
@@ -107,7 +110,7 @@ fn snapshots(state: &State, violations: &mut Vec<String>) {
 /// tables are bounded.
 fn membership(state: &State, violations: &mut Vec<String>) {
     let mut names = BTreeSet::new();
-    for member in crate::member::present(state) {
+    for member in crate::cluster::member::present(state) {
         if member.name.as_ref().is_some_and(|name| !names.insert(name)) {
             violations.push(format!(
                 "A7: the name of member {} is used twice",
@@ -115,7 +118,7 @@ fn membership(state: &State, violations: &mut Vec<String>) {
             ));
         }
     }
-    let removed = state.members.len() - crate::member::present(state).count();
+    let removed = state.members.len() - crate::cluster::member::present(state).count();
     // The highest id is always kept.
     if removed > MEMBERS_REMOVED_KEPT + 1 || state.join_tokens.len() > JOIN_TOKENS_MAX {
         violations.push("A7: more tombstones or join tokens than are kept".to_owned());
@@ -128,7 +131,7 @@ fn membership(state: &State, violations: &mut Vec<String>) {
                 token.role == JoinRole::Agent && *name == token.name
             }
             Some(Joined::Controller { member, name }) => {
-                let newest = crate::member::newest_id(state);
+                let newest = crate::cluster::member::newest_id(state);
                 token.role == JoinRole::Controller && *name == token.name && *member <= newest
             }
         };
@@ -158,7 +161,7 @@ fn placement(state: &State, violations: &mut Vec<String>) {
     for eviction in state.evictions.iter() {
         let current = state.instances.get(&eviction.instance);
         let is_superseded = current.is_none_or(|instance| {
-            let is_discarded = eviction.generation == crate::adoption::DISCARDED;
+            let is_discarded = eviction.generation == crate::cluster::adoption::DISCARDED;
             (eviction.epoch < instance.epoch || is_discarded) && eviction.node != instance.node
         });
         if !is_superseded || state.nodes.get(&eviction.node).is_none() {
@@ -279,7 +282,7 @@ fn usage(state: &State, violations: &mut Vec<String>) {
         .map(|volume| volume.id.into());
     let backups = state.backups.iter().map(|backup| backup.id.into());
     for subject in images.chain(snapshots).chain(volumes).chain(backups) {
-        if !crate::usage::newest(state, subject).is_some_and(UsageInterval::is_open) {
+        if !crate::billing::usage::newest(state, subject).is_some_and(UsageInterval::is_open) {
             violations.push(format!("D2: {subject} is stored and not metered"));
         }
     }
@@ -347,7 +350,7 @@ fn derived(state: &State, violations: &mut Vec<String>) {
         let used = derived
             .node_use
             .iter()
-            .filter(|(_, used)| **used != crate::node::NodeUse::default());
+            .filter(|(_, used)| **used != crate::cluster::node::NodeUse::default());
         used.map(|(node, used)| (*node, *used)).collect::<Vec<_>>()
     };
     let equal = rebuilt.names == state.derived.names

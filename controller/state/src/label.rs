@@ -13,14 +13,17 @@ use nube_types::{
     VolumeId, label,
 };
 
-use crate::event::Note;
+use crate::Operation;
+use crate::cluster::event::Note;
+use crate::compute::instance;
+use crate::identity::project;
+use crate::network::{gateway, network, route_table, security_group, subnet};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource::{self, Resource};
 use crate::state::State;
 use crate::table::Record;
 use crate::tables::Watched;
 use crate::{Backup, Image, Subnet};
-use crate::{Operation, gateway, instance, network, project, route_table, security_group, subnet};
 
 /// The labels of one resource; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

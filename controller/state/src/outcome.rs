@@ -7,7 +7,7 @@ use nube_types::{
     PrincipalId, ProjectId, SecurityGroupId, SshKeyId, SubnetId, TimestampMs,
 };
 
-use crate::join_token::Joined;
+use crate::cluster::join_token::Joined;
 
 pub use nube_types::Kind;
 

@@ -5,10 +5,11 @@
 
 use nube_types::{ImageId, Name, PrincipalId, ProjectId};
 
+use crate::cluster::version;
 use crate::outcome::{Kind, Refusal};
 use crate::state::State;
 use crate::tables::USERS_FIRST;
-use crate::{Instance, Volume, label, version};
+use crate::{Instance, Volume, label};
 
 /// A refusal names this many users, and counts the rest.
 const NAMED_MAX: usize = 5;

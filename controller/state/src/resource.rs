@@ -43,7 +43,7 @@ pub trait Resource: Record<Key: fmt::Display> {
 /// default a record uses no quota but prevents the project's deletion. `refers` returns its
 /// references.
 macro_rules! owned_resource {
-    (@takes $one:ident) => { Some($crate::project::ProjectUse::default()) };
+    (@takes $one:ident) => { Some($crate::identity::project::ProjectUse::default()) };
     (@takes $one:ident $takes:ident) => { $takes($one) };
     (
         $record:ident, $id:ident $(, by_name: $by_name:ident)? $(, takes: $takes:ident)?
@@ -69,7 +69,7 @@ macro_rules! owned_resource {
             fn key(&self) -> $id {
                 self.id
             }
-            fn takes(&self) -> Option<$crate::project::ProjectUse> {
+            fn takes(&self) -> Option<$crate::identity::project::ProjectUse> {
                 $crate::resource::owned_resource!(@takes self $($takes)?)
             }
             $(fn references(&self) -> Vec<$crate::reference::Reference> {

@@ -1,307 +1,45 @@
-//! The site: the name and address under which customers know the cluster, its mail server, its
-//! identity provider and its certificate. The proposer has sealed every secret here.
+//! The site area holds the settings that customers see, and the queues of outgoing messages.
+//!
+//! # Terms
+//!
+//! - The *site* is the name and address under which customers know the cluster, together with its
+//!   mail server, its identity provider and its certificate (`site`).
+//! - A *sealed* secret was encrypted by the proposer before it entered the log.
+//! - An *order* is an attempt to get the site's certificate from an ACME authority. The leader
+//!   carries it out and records each step.
+//! - An *ACME binding* is the credential with which an authority ties an ACME account to its
+//!   customer.
+//! - A *notice* reports an invoice, a budget threshold or used-up credit, or tests a webhook.
+//! - A *delivery* is a notice that waits to be sent to one webhook (`webhook`).
+//! - A *topic* says what a queued mail is about. The leader finds the recipients and writes the
+//!   text at each attempt (`mail`).
+//! - An *alias* maps a zone, an owner or an image that AWS tools name to one of this cluster. It
+//!   may outlive its target (`aws`).
+//!
+//! # Invariants
+//!
+//! - The entry that causes a message also queues it, so a change of the leader loses none. Mail is
+//!   queued only while the site has a mail server.
+//! - A full webhook queue drops its oldest delivery. A full mail queue never drops an invoice, or
+//!   an invitation or password reset that is still being attempted.
+//! - Every secret of the site's settings and certificate is stored sealed.
+//! - ACME and an identity provider can be set only while the site has a URL.
+//! - A step of an order is refused if the URL or the ACME directory has changed since the order
+//!   began. The certificate is dropped when the domain changes or ACME is turned off.
+//! - Events about a webhook omit its URL, which may contain a token.
+//!
+//! The diagram shows the states of a mail and of a webhook delivery.
+//!
+//! ```text
+//! queued ──► due ── success ──► removed
+//!            ▲ │
+//!       wait │ │ failure
+//!            │ ▼
+//!           failed ── no retry left ─┬─► a delivery is removed
+//!                                    └─► a mail stays as undeliverable
+//! ```
 
-use minicbor::bytes::ByteVec;
-use minicbor::{Decode, Encode};
-use nube_types::TimestampMs;
-
-use crate::event::Note;
-use crate::node::bounded;
-use crate::table::Record;
-use crate::{Kind, Outcome, Refusal, RoleBinding, State, mail, webhook};
-
-/// The index of the longest wait between two orders, two hours.
-const FAILURES_COUNTED_MAX: u32 = 4;
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Site {
-    #[n(0)]
-    pub name: String,
-    #[n(1)]
-    pub support: String,
-    /// The URL has the form `https://HOST[:PORT]`, or is empty.
-    #[n(2)]
-    pub url: String,
-    /// The ACME directory, or empty.
-    #[n(3)]
-    pub acme: String,
-    #[n(4)]
-    pub mail: Option<MailServer>,
-    #[n(5)]
-    pub provider: Option<Provider>,
-    /// The log index at which the logo was set, and the logo.
-    #[n(6)]
-    pub logo: Option<(u64, ByteVec)>,
-    #[n(7)]
-    pub acme_binding: Option<AcmeBinding>,
-}
-
-/// The credentials with which some authorities tie an ACME account to their customer.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct AcmeBinding {
-    #[n(0)]
-    pub key_id: String,
-    /// The key as base64url text, sealed with the cluster secret.
-    #[n(1)]
-    pub hmac_key_sealed: ByteVec,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct MailServer {
-    #[n(0)]
-    pub url: String,
-    #[n(1)]
-    pub from: String,
-    #[n(2)]
-    pub user: String,
-    #[n(3)]
-    pub password_sealed: ByteVec,
-    #[n(4)]
-    pub reminds: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Provider {
-    #[n(0)]
-    pub issuer: String,
-    #[n(1)]
-    pub client_id: String,
-    #[n(2)]
-    pub secret_sealed: ByteVec,
-    #[n(3)]
-    pub groups_claim: String,
-    /// The role that each group gives.
-    #[n(4)]
-    pub roles: Vec<(String, RoleBinding)>,
-    #[n(5)]
-    pub check_ms: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Setting {
-    #[n(0)]
-    Name(#[n(0)] String),
-    #[n(1)]
-    Support(#[n(0)] String),
-    #[n(2)]
-    Url(#[n(0)] String),
-    #[n(3)]
-    Acme(#[n(0)] String),
-    #[n(4)]
-    Mail(#[n(0)] Option<MailServer>),
-    #[n(5)]
-    Provider(#[n(0)] Option<Provider>),
-    #[n(6)]
-    Logo(#[n(0)] ByteVec),
-    /// In a command, the binding follows the directory that it belongs to.
-    #[n(7)]
-    AcmeBinding(#[n(0)] AcmeBinding),
-}
-
-/// What the leader has done with the site's ACME directory, for the site's URL.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Certificate {
-    #[n(0)]
-    pub account_sealed: Option<ByteVec>,
-    /// The digest with which every controller answers the current challenge.
-    #[n(1)]
-    pub challenge: Option<[u8; 32]>,
-    /// The chain in PEM, and its sealed key.
-    #[n(2)]
-    pub issued: Option<(String, ByteVec)>,
-    #[n(3)]
-    pub problem: String,
-    #[n(4)]
-    pub failures: u32,
-    #[n(5)]
-    pub retry_at: Option<TimestampMs>,
-    /// The directory has changed since `issued` was ordered.
-    #[cbor(n(6), skip_if = "std::ops::Not::not")]
-    pub is_outdated: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum OrderStep {
-    #[n(0)]
-    Registered(#[n(0)] ByteVec),
-    #[n(1)]
-    Challenged(#[n(0)] [u8; 32]),
-    #[n(2)]
-    Issued(#[n(0)] String, #[n(1)] ByteVec),
-    #[n(3)]
-    Failed(#[n(0)] String),
-    /// The order has failed, and the authority has asked to wait for this many seconds.
-    #[n(4)]
-    Postponed(#[n(0)] String, #[n(1)] u32),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct RecordOrder {
-    /// The settings that the order was made for.
-    #[n(0)]
-    pub url: String,
-    #[n(1)]
-    pub acme: String,
-    #[n(2)]
-    pub step: OrderStep,
-}
-
-impl Record for Site {
-    type Key = u32;
-
-    fn key(&self) -> u32 {
-        0
-    }
-}
-
-impl Record for Certificate {
-    type Key = u32;
-
-    fn key(&self) -> u32 {
-        0
-    }
-}
-
-impl Site {
-    /// Returns the URL without its scheme and port. With ACME, it is not an IP address.
-    fn domain(&self) -> Option<&str> {
-        self.url.trim_start_matches("https://").split(':').next()
-    }
-
-    /// Returns the name under which customers know the site.
-    pub fn title(&self) -> &str {
-        if self.name.is_empty() {
-            "Nube"
-        } else {
-            &self.name
-        }
-    }
-}
-
-/// Returns the site's settings, or the defaults if none were stored.
-pub fn current(state: &State) -> &Site {
-    static DEFAULTS: Site = Site {
-        name: String::new(),
-        support: String::new(),
-        url: String::new(),
-        acme: String::new(),
-        mail: None,
-        provider: None,
-        logo: None,
-        acme_binding: None,
-    };
-    state.site.get(&0).unwrap_or(&DEFAULTS)
-}
-
-pub fn certificate(state: &State) -> Option<&Certificate> {
-    state.certificate.get(&0)
-}
-
-pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcome, Refusal> {
-    let old = current(state);
-    let mut site = old.clone();
-    let retries_order = settings
-        .iter()
-        .any(|setting| matches!(setting, Setting::Acme(_)));
-    for setting in settings {
-        match setting {
-            Setting::Name(name) => site.name = name,
-            Setting::Support(support) => site.support = support,
-            Setting::Url(url) => site.url = url,
-            Setting::Acme(directory) => {
-                site.acme_binding.take_if(|_| directory != site.acme);
-                site.acme = directory;
-            }
-            Setting::AcmeBinding(binding) => site.acme_binding = Some(binding),
-            Setting::Mail(server) => site.mail = server,
-            Setting::Provider(provider) => site.provider = provider,
-            Setting::Logo(logo) => site.logo = (!logo.is_empty()).then_some((state.index, logo)),
-        }
-    }
-    if site.url.is_empty() && (!site.acme.is_empty() || site.provider.is_some()) {
-        let rule = "ACME and an identity provider need the site's address; set it first";
-        return Err(Refusal::invalid("url", rule));
-    }
-    let has_new_server = site.mail != old.mail;
-    // A certificate is dropped with its domain. After a change of the directory, it serves until a
-    // new one is issued.
-    if site.acme.is_empty() || site.domain() != old.domain() {
-        state.certificate.remove(&0);
-    } else if site.acme != old.acme {
-        state.certificate.update(&0, |certificate| {
-            *certificate = Certificate {
-                issued: certificate.issued.take(),
-                is_outdated: true,
-                ..Certificate::default()
-            };
-        });
-    } else if retries_order || site.url != old.url {
-        state
-            .certificate
-            .update(&0, |certificate| certificate.retry_at = None);
-    }
-    if has_new_server {
-        mail::retry_failed(state);
-    }
-    state.site.put(site);
-    Ok(Outcome::Done)
-}
-
-pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<Outcome, Refusal> {
-    if (&command.url, &command.acme) != (&current(state).url, &current(state).acme) {
-        return Err(Refusal::invalid("acme", "it was changed during the order"));
-    }
-    let mut record = certificate(state).cloned().unwrap_or_default();
-    let note = |action| Note::new(action, Kind::Site, "", &command.url);
-    record.challenge = None;
-    match command.step.clone() {
-        OrderStep::Registered(account) => record.account_sealed = Some(account),
-        OrderStep::Challenged(digest) => record.challenge = Some(digest),
-        OrderStep::Issued(chain, key) => {
-            record.issued = Some((chain, key));
-            record.problem = String::new();
-            record.failures = 0;
-            record.is_outdated = false;
-            record.retry_at = webhook::next_attempt(state.time, 0);
-            state.notes.push(note("site.certificate"));
-        }
-        OrderStep::Failed(problem) | OrderStep::Postponed(problem, _) => {
-            record.retry_at =
-                webhook::next_attempt(state.time, record.failures.min(FAILURES_COUNTED_MAX));
-            if let OrderStep::Postponed(_, seconds) = command.step {
-                let earliest_retry_ms = state.time.0.saturating_add(u64::from(seconds) * 1000);
-                record.retry_at = record.retry_at.max(Some(TimestampMs(earliest_retry_ms)));
-            }
-            record.problem = bounded(&problem);
-            record.failures = record.failures.saturating_add(1);
-            state
-                .notes
-                .push(note("site.certificate_failed").detail(problem));
-        }
-    }
-    state.certificate.put(record);
-    Ok(Outcome::Done)
-}
-
-/// Records a refused login as an event, and nothing else. The proposer limits their rate.
-pub(crate) fn refuse_login(state: &mut State, cause: String) -> Result<Outcome, Refusal> {
-    state
-        .notes
-        .push(Note::new("site.login_refused", Kind::Site, "", "login").detail(cause));
-    Ok(Outcome::Done)
-}
-
-pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
-    let names = settings.iter().map(|setting| match setting {
-        Setting::Name(_) => "name",
-        Setting::Support(_) => "support",
-        Setting::Url(_) => "url",
-        Setting::AcmeBinding(_) => "acme binding",
-        Setting::Acme(_) => "acme",
-        Setting::Mail(_) => "mail",
-        Setting::Provider(_) => "provider",
-        Setting::Logo(_) => "logo",
-    });
-    Note::new("site.update", Kind::Site, "", current(state).title())
-        .detail(Vec::from_iter(names).join(", "))
-}
+pub mod aws;
+pub mod mail;
+pub mod site;
+pub mod webhook;

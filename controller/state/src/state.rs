@@ -9,19 +9,19 @@ use nube_types::{
 };
 
 use crate::change_log::ChangeLog;
-use crate::event::{self, EventId};
-use crate::eviction::Eviction;
-use crate::instance::{Instance, InstanceState};
-use crate::instance_type;
-use crate::network;
-use crate::network::index::{Holder, NetworkIndex};
-use crate::node::{Node, NodeUse};
+use crate::cluster::event::{self, EventId};
+use crate::cluster::node::{Node, NodeUse};
+use crate::compute::eviction::Eviction;
+use crate::compute::instance::{Instance, InstanceState};
+use crate::compute::instance_type;
+use crate::identity::project::{self, Project, ProjectUse, Quota};
+use crate::network::network;
+use crate::network::network::index::{Holder, NetworkIndex};
+use crate::network::overlay::{self, Claim};
 use crate::outcome::{Outcome, Refusal};
-use crate::overlay::{self, Claim};
-use crate::project::{self, Project, ProjectUse, Quota};
 use crate::ring::Rings;
+use crate::storage::volume::mark;
 use crate::table::{Change, Record};
-use crate::volume::mark;
 
 pub use crate::tables::State;
 
@@ -44,7 +44,7 @@ pub struct Cluster {
     #[n(4)]
     pub version: Option<u32>,
     #[n(5)]
-    pub revoked_operators: Option<crate::operator::Revoked>,
+    pub revoked_operators: Option<crate::cluster::operator::Revoked>,
     /// A restore sets this; see `invoice/numbering.rs`.
     #[cbor(n(6), skip_if = "std::ops::Not::not")]
     pub awaits_invoice_number: bool,
@@ -67,7 +67,7 @@ pub struct Derived {
     pub placed: OrdSet<(NodeId, InstanceId)>,
     /// Pending evictions, by node.
     pub owed: OrdSet<(NodeId, InstanceId)>,
-    pub storage: crate::volume::Index,
+    pub storage: crate::storage::volume::Index,
     /// Sums over `placed`, `pinned`, `owed`, local volumes and moves.
     pub node_use: OrdMap<NodeId, NodeUse>,
     pub project_names: OrdMap<Name, ProjectId>,
@@ -85,8 +85,8 @@ pub struct Derived {
     pub billed: OrdSet<(ProjectId, Subject)>,
     /// Invoice numbers by project.
     pub invoiced: OrdSet<(ProjectId, u64)>,
-    pub totals: crate::ledger::totals::Totals,
-    pub files: crate::kept::Index,
+    pub totals: crate::billing::ledger::totals::Totals,
+    pub files: crate::storage::kept::Index,
     /// The number of instances that reserve an image of this size on a node.
     pub pinned: OrdMap<(NodeId, ImageId, Mib), u32>,
 }

@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use nube_types::{KeyBytes, ProjectId};
 
 use self::records::{PlainKey, Records};
-use crate::project::ProjectUse;
+use crate::identity::project::ProjectUse;
 use crate::reference::{OnDelete, Reference, Referrer, Target};
 use crate::state::State;
 
@@ -314,7 +314,7 @@ pub(crate) fn record_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
 #[cfg(test)]
 mod test {
     use super::*;
-    use crate::instance_type::InstanceType;
+    use crate::compute::instance_type::InstanceType;
     use nube_types::Mib;
 
     fn size(name: &str, vcpus: u32) -> InstanceType {

@@ -3,10 +3,13 @@
 use minicbor::{Decode, Encode};
 use nube_types::{NodeId, TimestampMs};
 
-use crate::{
-    Outcome, Refusal, State, image, instance, join_token, network, operation, overrun, request,
-    session, volume,
-};
+use crate::billing::overrun;
+use crate::cluster::{join_token, operation};
+use crate::compute::instance;
+use crate::identity::session;
+use crate::network::network;
+use crate::storage::{image, volume};
+use crate::{Outcome, Refusal, State, request};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Tick {

@@ -2,7 +2,7 @@
 
 use nube_types::ProjectId;
 
-use crate::event::Event;
+use crate::cluster::event::Event;
 use crate::table::{Change, Listed};
 
 /// A record that watches report.

@@ -1,34 +1,12 @@
 //! Each resource's [`View`], its wording, and its input formats.
 
-pub mod access_key;
-pub mod account;
-pub mod address;
-pub mod backup;
-pub mod controller;
-pub mod event;
-pub mod exposed_port;
-pub mod image;
-pub mod instance;
-pub mod instance_type;
-pub mod invoice;
-pub mod launch_template;
-pub mod load_balancer;
+pub mod billing;
+pub mod cluster;
+pub mod compute;
+pub mod identity;
 pub mod network;
-pub mod node;
-pub mod operation;
-pub mod prefix_list;
-pub mod principal;
-pub mod project;
-pub mod route;
-pub mod scaling_group;
-pub mod security_group;
 pub mod site;
-pub mod snapshot;
-pub mod ssh_key;
-pub mod subnet;
-pub mod uplink;
-pub mod volume;
-pub mod webhook;
+pub mod storage;
 
 use nube_proto::v1::change::Object;
 

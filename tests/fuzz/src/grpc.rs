@@ -52,7 +52,7 @@ fn convert(bytes: &[u8]) {
         }
     }
     if let Ok(report) = agent::Report::decode(bytes)
-        && let Ok(command) = facts::report(NodeId(1), &report, nube_state::version::MAX)
+        && let Ok(command) = facts::report(NodeId(1), &report, nube_state::cluster::version::MAX)
     {
         assert!(command.observed.len() <= report.instances.len());
     }

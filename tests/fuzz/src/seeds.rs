@@ -271,7 +271,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "backup" => backups(),
         "config" => texts(&[CONTROLLER, AGENT, CLIENT, CONTEXTS]),
         "join_token" => {
-            let text = nube_controller::api::join::token::text(DIGEST, &[7; 32]);
+            let text = nube_controller::api::cluster::join::token::text(DIGEST, &[7; 32]);
             texts(&[&text, &text[..60]])
         }
         "option" => texts(&["1.5 GiB", "80,8000:8100", "a=b,c=d\\,e", "sha256:00"]),

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use nube_agent::config as agent;
-use nube_controller::api::join::token;
-use nube_controller::api::ssh_key as keys;
+use nube_controller::api::cluster::join::token;
+use nube_controller::api::identity::ssh_key as keys;
 use nube_controller::config as controller;
 use nube_types::{Mib, digest, label, port, text};
 

@@ -3,9 +3,10 @@
 
 use nube_consensus::Status;
 use nube_controller::replica::peer::directory;
-use nube_state::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
-use nube_state::member::RemoveMember;
-use nube_state::{Command, JoinRole, Outcome, member};
+use nube_state::cluster::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
+use nube_state::cluster::member;
+use nube_state::cluster::member::RemoveMember;
+use nube_state::{Command, JoinRole, Outcome};
 use nube_types::{Name, NodeId};
 use rand::Rng;
 
@@ -50,7 +51,7 @@ impl World {
             hash,
             role: JoinRole::Controller,
             name: Name::new(&name).expect("simulated names are valid"),
-            ceiling: nube_state::trust::Ceiling::default(),
+            ceiling: nube_state::cluster::trust::Ceiling::default(),
         };
         self.propose_own(leader, Command::CreateJoinToken(token));
         let redeem = RedeemJoinToken {

@@ -3,10 +3,11 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
-use nube_state::instance::HostFailurePolicy;
-use nube_state::operation::task::SILENCE_MS;
-use nube_state::operation::{self, Work};
-use nube_state::{DesiredState, Instance, InstanceState, State, member};
+use nube_state::cluster::member;
+use nube_state::cluster::operation::task::SILENCE_MS;
+use nube_state::cluster::operation::{self, Work};
+use nube_state::compute::instance::HostFailurePolicy;
+use nube_state::{DesiredState, Instance, InstanceState, State};
 use nube_types::limits::TICK_MS;
 
 use crate::agent::Agent;
@@ -240,7 +241,8 @@ fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
     let size = instance.reserved();
     state.hosts().any(|host| {
         let used = state.node_use(host.facts.id);
-        let disk = nube_types::Mib(size.disk.0 + nube_state::instance::pinned::total(instance).0);
+        let disk =
+            nube_types::Mib(size.disk.0 + nube_state::compute::instance::pinned::total(instance).0);
         let misfit = host.misfit(&used, size.vcpus, size.memory, disk);
         misfit.is_none()
     })

@@ -1,7 +1,7 @@
 //! Renders the page of limits from its template and the constants in the source text.
 //!
 //! A placeholder is `{FILE EXPRESSION|UNIT}`, where the file and the unit are optional. A name is
-//! looked up in the file, and then in `proto/types/src/limits.rs`. `NAME.start` and `NAME.end` are
+//! looked up in the file, and then in `proto/shared/types/src/limits.rs`. `NAME.start` and `NAME.end` are
 //! the ends of an inclusive range, `NAME.field` is a field of a struct, and `default.field` is one
 //! of the file's `fn default`. A `Duration` counts milliseconds. The units are `bytes`, `mib`,
 //! `ms`, `s`, and `plain` for a number without separators.
@@ -11,7 +11,7 @@ use crate::tree::TextFile;
 
 pub const PAGE: &str = "docs/reference/limits.md";
 const TEMPLATE: &str = "tests/tidy/limits.tmpl";
-const LIMITS: &str = "proto/types/src/limits.rs";
+const LIMITS: &str = "proto/shared/types/src/limits.rs";
 
 type Result<T> = std::result::Result<T, String>;
 type Operation = fn(u64, u64) -> Option<u64>;

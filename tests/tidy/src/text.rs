@@ -24,7 +24,7 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "it tests a script for guests",
     ),
     (
-        "cli/src/commands/ssh/test.rs",
+        "cli/src/commands/compute/guest_access/ssh/test.rs",
         "ssh hands a ProxyCommand to a shell: the test asks a real one what it reads",
     ),
     (
@@ -33,26 +33,29 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
     ),
     ("agent/src/runtime/qemu/guest_agent/files.rs", "as above"),
     (
-        "cli/src/commands/identity.rs",
+        "cli/src/commands/compute/identity.rs",
         "as above, with nothing that a user names",
     ),
     ("controller/console/src/terminal.rs", "as above"),
     (
-        "cli/src/commands/install_packages.rs",
+        "cli/src/commands/cluster/install_packages.rs",
         "a constant script; what a user names is an argument of it",
     ),
-    ("cli/src/commands/doctor/image.rs", "as above, in a guest"),
     (
-        "proto/os/tests/firewall.rs",
+        "cli/src/commands/cluster/doctor/image.rs",
+        "as above, in a guest",
+    ),
+    (
+        "proto/shared/os/tests/firewall.rs",
         "the advice is printed for a shell, so the test gives it to one",
     ),
-    ("tests/e2e/tests/e2e/host_network.rs", "as above"),
+    ("tests/e2e/tests/e2e/network/host_network.rs", "as above"),
     (
-        "tests/cluster/tests/cluster/catalog.rs",
+        "tests/cluster/tests/cluster/storage/catalog.rs",
         "constant text that writes files as vendors do",
     ),
     (
-        "tests/e2e/tests/e2e/full_disk.rs",
+        "tests/e2e/tests/e2e/storage/full_disk.rs",
         "a guest's own shell, with constant text",
     ),
     (

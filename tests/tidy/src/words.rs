@@ -7,7 +7,7 @@ use crate::tree::TextFile;
 
 /// Crates whose result depends on their arguments alone.
 pub const PURE_CRATES: &[&str] = &[
-    "proto/types/src/",
+    "proto/shared/types/src/",
     "scheduler/src/",
     "controller/billing/src/",
     "controller/state/src/",

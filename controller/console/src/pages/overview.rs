@@ -6,7 +6,10 @@ use nube_client::error::Result;
 use nube_client::event::newest;
 use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
-use super::{budget, customer, image, party, project, site};
+use super::billing::{budget, customer, party};
+use super::identity::project;
+use super::site::site;
+use super::storage::image;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};

@@ -7,10 +7,11 @@ use nube_proto::agent::v1::public_prefix::Way;
 use nube_proto::agent::v1::{
     Denied, ForwardedPort, Lan, NatRoute, OpenRange, Outside, PublicPrefix,
 };
-use nube_state::exposed_port::{self, ExposedPort};
-use nube_state::security_group::Direction;
-use nube_state::uplink::{self, Entry, external, ipv6, port_range};
-use nube_state::{Kind, Network, State, route_table, subnet};
+use nube_state::network::exposed_port::{self, ExposedPort};
+use nube_state::network::security_group::Direction;
+use nube_state::network::uplink::{self, Entry, external, ipv6, port_range};
+use nube_state::network::{route_table, subnet};
+use nube_state::{Kind, Network, State};
 use nube_types::{NetworkId, NodeId};
 
 fn text(address: u32) -> String {
@@ -102,7 +103,7 @@ fn port(state: &State, exposed: &ExposedPort) -> Option<ForwardedPort> {
 
 /// Returns a route for each subnet whose traffic leaves through a NAT gateway.
 fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
-    if nube_state::nat_gateway::owned_by(state, (Kind::Network, network.id.0))
+    if nube_state::network::nat_gateway::owned_by(state, (Kind::Network, network.id.0))
         .next()
         .is_none()
     {

@@ -1,9 +1,9 @@
 //! Tests of the network configuration sent to hosts, on states built by applying commands.
 
 use nube_state::Command;
+use nube_state::cluster::trust::RemoveNode;
 use nube_state::command::CreateSubnet;
-use nube_state::security_group::Peer;
-use nube_state::trust::RemoveNode;
+use nube_state::network::security_group::Peer;
 use nube_types::{RouteTableId, SubnetId};
 
 use super::*;

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use nube_consensus::Status;
-use nube_state::{State, member};
+use nube_state::State;
+use nube_state::cluster::member;
 
 use crate::config;
 

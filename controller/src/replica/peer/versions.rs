@@ -8,7 +8,8 @@ use nube_consensus::Handle;
 use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{GetVersionRequest, GetVersionResponse};
 use nube_state::Outcome;
-use nube_state::{State, member, version};
+use nube_state::State;
+use nube_state::cluster::{member, version};
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -2,8 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use nube_state::cluster::hash_check;
 use nube_state::command::{InitCluster, Tick};
-use nube_state::{Command, Envelope, hash_check};
+use nube_state::{Command, Envelope};
 use nube_types::limits::STATE_HASH_EVERY_ENTRIES as EVERY;
 use nube_types::{NetworkId, ProjectId};
 

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use nube_consensus::{DiskLock, Replay};
+use nube_state::cluster::member;
 use nube_state::codec::{self, FORMAT, format1};
-use nube_state::{CodecError, State, member};
+use nube_state::{CodecError, State};
 
 use super::{RAFT, STAGING, STORE};
 use crate::config::Config;

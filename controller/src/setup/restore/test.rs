@@ -1,9 +1,10 @@
 //! Restores into directories, without starting anything.
 
+use nube_state::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
+use nube_state::cluster::trust;
 use nube_state::command::{CreateAccessKey, CreatePrincipal, InitCluster, SetRole};
-use nube_state::join_token::{CreateJoinToken, RedeemJoinToken};
 use nube_state::{
-    AccessRole, Command, Envelope, JoinRole, NodeFacts, Outcome, PrincipalKind, apply, trust,
+    AccessRole, Command, Envelope, JoinRole, NodeFacts, Outcome, PrincipalKind, apply,
 };
 use nube_types::{
     AccessKeyId, Labels, Mib, Name, NetworkId, NodeId, PrincipalId, ProjectId, TimestampMs,

@@ -2,9 +2,10 @@
 
 use nube_billing::{PriceVersion, RatedLine, Subject, Unit, UsageInterval};
 use nube_proto::v1;
+use nube_state::State;
+use nube_state::billing::ledger::Ledger;
+use nube_state::billing::{account, price};
 use nube_state::label::history::History;
-use nube_state::ledger::Ledger;
-use nube_state::{State, account, price};
 use nube_types::ProjectId;
 use tonic::Status;
 

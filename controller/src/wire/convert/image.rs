@@ -1,8 +1,8 @@
 //! Converts images for hosts, for their owner, and for other projects that may launch them.
 
 use nube_proto::v1;
-use nube_state::image::{ExposedPort, UserDataSupport};
-use nube_state::security_group::Protocol;
+use nube_state::network::security_group::Protocol;
+use nube_state::storage::image::{ExposedPort, UserDataSupport};
 use nube_state::{self as state, State};
 use nube_types::ProjectId;
 

@@ -2,10 +2,10 @@
 
 use nube_proto::{machine, v1};
 use nube_state as state;
-use nube_state::instance::behavior::Behavior;
-use nube_state::instance::keys::{self, KeyState};
-use nube_state::instance::sleep::{Request, Sleep};
-use nube_state::operation::moves;
+use nube_state::cluster::operation::moves;
+use nube_state::compute::instance::behavior::Behavior;
+use nube_state::compute::instance::keys::{self, KeyState};
+use nube_state::compute::instance::sleep::{Request, Sleep};
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
 

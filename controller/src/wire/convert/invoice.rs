@@ -5,8 +5,9 @@ use nube_billing::invoice::{Document, Line};
 use nube_billing::party::{Party, Vat};
 use nube_billing::statement::Charge;
 use nube_proto::v1;
-use nube_state::invoice::{self, Invoice, numbering, vat};
-use nube_state::{State, account, books, closing};
+use nube_state::State;
+use nube_state::billing::invoice::{self, Invoice, numbering, vat};
+use nube_state::billing::{account, books, closing};
 
 use super::billing::{nanos, unit};
 

@@ -3,12 +3,13 @@
 use std::net::Ipv4Addr;
 
 use nube_proto::v1;
-use nube_state::gateway::Gateway;
-use nube_state::route_table::{DefaultRoute, RouteTable};
-use nube_state::security_group::{Direction, Only, Peer, Protocol};
-use nube_state::subnet::first_id;
-use nube_state::uplink::{self, external};
-use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
+use nube_state::network::gateway::Gateway;
+use nube_state::network::route_table::{DefaultRoute, RouteTable};
+use nube_state::network::security_group::{Direction, Only, Peer, Protocol};
+use nube_state::network::subnet::first_id;
+use nube_state::network::uplink::{self, external};
+use nube_state::network::{address, load_balancer, network};
+use nube_state::{self as state, AddressTarget, Kind, State};
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
 use super::{id_or_empty, labels};

@@ -2,8 +2,8 @@
 
 use nube_billing::{Subject, UtcMonth};
 use nube_proto::v1;
-use nube_state::budget::{self, Action};
-use nube_state::ledger::totals;
+use nube_state::billing::budget::{self, Action};
+use nube_state::billing::ledger::totals;
 use nube_state::{DesiredState, InstanceState, State};
 use nube_types::{Nanos, ProjectId};
 

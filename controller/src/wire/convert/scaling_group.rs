@@ -1,7 +1,7 @@
 //! Converts scaling groups and their members.
 
 use nube_proto::v1::{self, ScalingGroupState, ScalingMemberState};
-use nube_state::scaling_group::{FAILURES_MAX, GroupMember, Obstacle, Phase, plan, step};
+use nube_state::compute::scaling_group::{FAILURES_MAX, GroupMember, Obstacle, Phase, plan, step};
 use nube_state::{Kind, Refusal, ScalingGroup, State};
 
 use super::{id_or_empty, image_name, labels};

@@ -1,10 +1,11 @@
 //! Converts the site and its mail, without their secrets.
 
 use nube_proto::v1;
-use nube_state::mail::{Mail, Topic};
-use nube_state::site::{self, Provider};
-use nube_state::webhook::Notice;
-use nube_state::{State, account};
+use nube_state::State;
+use nube_state::billing::account;
+use nube_state::site::mail::{Mail, Topic};
+use nube_state::site::site::{self, Provider};
+use nube_state::site::webhook::Notice;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -1,12 +1,12 @@
 //! Converts volumes, backups and operations.
 
 use nube_proto::v1;
-use nube_state::backup::job;
-use nube_state::backup::schedule::BackupSchedule;
-use nube_state::operation::moves::Step;
-use nube_state::operation::task::{TaskKind, TaskStep};
-use nube_state::operation::{Status, Work};
-use nube_state::volume::{Backend, Content, Phase};
+use nube_state::cluster::operation::moves::Step;
+use nube_state::cluster::operation::task::{TaskKind, TaskStep};
+use nube_state::cluster::operation::{Status, Work};
+use nube_state::storage::backup::job;
+use nube_state::storage::backup::schedule::BackupSchedule;
+use nube_state::storage::volume::{Backend, Content, Phase};
 use nube_state::{Backup, Kind, Operation, State, Volume};
 use nube_types::hardware::DiskBus;
 use nube_types::{BackupId, NodeId};
@@ -86,7 +86,7 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         problem: id_or_empty(problem),
         settled: volume.is_settled(),
         delete_with_instance: volume.is_bound(),
-        deleting: volume.fate == Some(nube_state::volume::bound::Fate::Doomed),
+        deleting: volume.fate == Some(nube_state::storage::volume::bound::Fate::Doomed),
         awaits_start: volume.awaits_start
             && instance
                 .is_some_and(|instance| instance.state == nube_state::InstanceState::Running),
@@ -134,9 +134,9 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
     }
 }
 
-fn setup(state: &State, setup: &nube_state::backup::setup::Setup) -> v1::BackupInstance {
+fn setup(state: &State, setup: &nube_state::storage::backup::setup::Setup) -> v1::BackupInstance {
     // The pattern has no `..`, so that a new setting cannot be left out of the message.
-    let nube_state::backup::setup::Setup {
+    let nube_state::storage::backup::setup::Setup {
         instance_type,
         network,
         subnet,

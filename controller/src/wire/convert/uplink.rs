@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use nube_billing::EXPOSED_PORT;
 use nube_proto::v1;
-use nube_state::exposed_port::{self, ExposedPort};
-use nube_state::uplink::{self, ipv6, port_range};
+use nube_state::network::exposed_port::{self, ExposedPort};
+use nube_state::network::uplink::{self, ipv6, port_range};
 use nube_state::{AddressTarget, Kind, State};
 use nube_types::NodeId;
 

@@ -9,14 +9,17 @@ use nube_billing::{ADDRESS, DISK, IMAGE, PriceBook, Subject};
 use nube_types::{AddressId, InstanceId, TimestampMs};
 
 use super::{CodecError, FORMAT, META_KEY, Meta, decode_envelope, finish, malformed, whole};
+use crate::apply;
+use crate::billing::usage;
+use crate::cluster::trust::{Ceiling, Trust};
 use crate::command::{Command, Envelope};
-use crate::instance::HostFailurePolicy;
+use crate::compute::instance::HostFailurePolicy;
+use crate::compute::instance_type;
+use crate::compute::placement::HostNeeds;
 use crate::outcome::Kind;
-use crate::placement::HostNeeds;
 use crate::state::State;
+use crate::storage::image;
 use crate::table::record_hash;
-use crate::trust::{Ceiling, Trust};
-use crate::{apply, image, instance_type, usage};
 
 /// The first byte of a snapshot, of a log entry and of the store's singletons.
 pub const NUMBER: u8 = 1;

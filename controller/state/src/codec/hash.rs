@@ -3,8 +3,8 @@
 use nube_types::TimestampMs;
 
 use super::{Meta, versioned};
-use crate::join_token::JoinToken;
-use crate::member::Member;
+use crate::cluster::join_token::JoinToken;
+use crate::cluster::member::Member;
 use crate::state::State;
 use crate::table::Listed;
 

@@ -1,6 +1,6 @@
 //! The macro that turns the list in `command.rs` into [`super::Command`] and its dispatch.
 
-use crate::version;
+use crate::cluster::version;
 
 /// Each entry is `NUMBER since VERSION Name(c: Type)`, or
 /// `NUMBER since VERSION Name { 0 field: Type, … }`, followed by `=> effect` and, unless only the

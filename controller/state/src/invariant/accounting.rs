@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use nube_billing::UtcMonth;
 use nube_types::ProjectId;
 
-use crate::instance::InstanceState;
-use crate::ledger::{self, Ledger};
+use crate::billing::books;
+use crate::billing::ledger::{self, Ledger};
+use crate::cluster::version;
+use crate::compute::instance::InstanceState;
 use crate::state::State;
-use crate::{Backup, Image, books, image, kept, snapshot, upload, version};
+use crate::storage::{image, kept, snapshot, upload};
+use crate::{Backup, Image};
 
 pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     for overrun in state.overruns.iter() {

@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 
 use nube_types::InstanceId;
 
-use crate::address::AddressTarget;
-use crate::load_balancer;
-use crate::network::{self, PUBLIC};
+use crate::network::address::AddressTarget;
+use crate::network::load_balancer;
+use crate::network::network::{self, PUBLIC};
+use crate::network::uplink;
 use crate::state::State;
-use crate::uplink;
 
 pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     holders(state, violations);
@@ -103,7 +103,7 @@ fn routes(state: &State, violations: &mut Vec<String>) {
     }
     for table in state.route_tables.iter() {
         let is_valid_subnet = |id: &_| {
-            let network = crate::subnet::network_of(state, table.project, *id);
+            let network = crate::network::subnet::network_of(state, table.project, *id);
             network.is_ok_and(|network| network.id == table.network) && subnets.insert(*id)
         };
         let network = network::find(state, table.project, table.network);
@@ -150,7 +150,7 @@ fn elastic_addresses(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("C3: elastic address {id} is held twice"));
         }
         let ipv4 = Ipv4Addr::from(address.address);
-        if crate::address::pool_of(state, ipv4).is_none() {
+        if crate::network::address::pool_of(state, ipv4).is_none() {
             violations.push(format!("C3: elastic address {id} is of no pool"));
         }
         let has_valid_target = match address.target {
@@ -182,7 +182,7 @@ fn uplink_resources(state: &State, violations: &mut Vec<String>) {
         let mut ranges = offered.port_ranges.iter().map(|range| range.ports);
         if !ranges.any(|range| range.address == exposed.address && range.has(exposed.public_port))
             || !ports.insert((exposed.public(), exposed.service.is_udp))
-            || crate::address::by_number(state, exposed.address).is_some()
+            || crate::network::address::by_number(state, exposed.address).is_some()
         {
             violations.push(format!(
                 "C3: {} is not offered, or held twice",

@@ -1,6 +1,6 @@
 //! The invariant that ties scaling groups to their instances.
 
-use crate::instance::DesiredState;
+use crate::compute::instance::DesiredState;
 use crate::state::State;
 
 /// C14: a group's members are exactly its undeleted instances, and its size is within its range.

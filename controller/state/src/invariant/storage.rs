@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::instance::{DesiredState, HostFailurePolicy};
-use crate::operation::moves::{self, Step};
+use crate::cluster::operation;
+use crate::cluster::operation::moves::{self, Step};
+use crate::compute::hardware;
+use crate::compute::instance::{DesiredState, HostFailurePolicy};
 use crate::state::State;
-use crate::volume::{Backend, Phase, Volume};
-use crate::{backup, hardware, operation};
+use crate::storage::backup;
+use crate::storage::volume::{Backend, Phase, Volume};
 
 pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     let mut slots = BTreeSet::new();

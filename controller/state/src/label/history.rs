@@ -7,7 +7,7 @@ use nube_billing::{RatedLine, Subject};
 use nube_types::limits::LABEL_HISTORY_BYTES_MAX;
 use nube_types::{Labels, Nanos, ProjectId, TimestampMs, label};
 
-use crate::ledger::{self, Ledger};
+use crate::billing::ledger::{self, Ledger};
 use crate::outcome::Refusal;
 use crate::state::State;
 use crate::table::Record;

@@ -2,8 +2,8 @@
 
 use crate::fixture;
 use nube_state::command::{CreateLoadBalancer, LaunchInstances};
-use nube_state::load_balancer::Listener;
-use nube_state::security_group::{Peer, Protocol};
+use nube_state::network::load_balancer::Listener;
+use nube_state::network::security_group::{Peer, Protocol};
 use nube_state::{Command, Outcome, Quota, Refusal, codec};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{

@@ -33,8 +33,9 @@ mod webhooks;
 use crate::fixture;
 use nube_billing::invoice::Document;
 use nube_billing::{ADDRESS, DISK, INTERNET_OUT, UtcMonth};
+use nube_state::billing::{budget, closing};
 use nube_state::command::{ApplyPrices, LaunchInstances, PowerAction};
-use nube_state::{Command, Envelope, InstanceState, Outcome, Refusal, budget, closing};
+use nube_state::{Command, Envelope, InstanceState, Outcome, Refusal};
 use nube_types::{InstanceId, Nanos, NodeId};
 
 use crate::fixture::billing::{cents, size};

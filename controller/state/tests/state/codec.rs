@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use nube_state::cluster::hash_check::CheckStateHash;
+use nube_state::cluster::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
+use nube_state::cluster::member::{NewMember, RegisterMembers, RemoveMember};
+use nube_state::cluster::trust::Ceiling;
 use nube_state::command::{InitCluster, LaunchInstances, NodeSeen, PowerAction, Tick};
-use nube_state::eviction::ReplaceInstance;
-use nube_state::hash_check::CheckStateHash;
-use nube_state::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
-use nube_state::member::{NewMember, RegisterMembers, RemoveMember};
-use nube_state::security_group::Protocol;
-use nube_state::trust::Ceiling;
+use nube_state::compute::eviction::ReplaceInstance;
+use nube_state::network::security_group::Protocol;
 use nube_state::{
     Accelerator, AccessRole, CodecError, Command, Envelope, FORMAT, HostFailurePolicy, HostNeeds,
     InstanceState, Isolation, JoinRole, Kind, Outcome, Quota, Refusal, State, codec,

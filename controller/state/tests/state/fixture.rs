@@ -12,20 +12,20 @@ pub mod site;
 pub mod storage;
 
 use nube_state::change_log::Scope;
+use nube_state::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
+use nube_state::cluster::member::{NewMember, RegisterMembers, RemoveMember};
+use nube_state::cluster::trust::{Ceiling, RemoveNode};
 use nube_state::command::{
     ChangeInstance, CreateAccessKey, CreatePrincipal, CreateProject, ImportSshKey, InitCluster,
     LaunchInstances, NewInstance, NodeSeen, Observed, PowerAction, RegisterImage, ReportInstances,
     SetNodeLabels, SetNodeReachable, SetProjectIsolation, SetRole, Tick,
 };
-use nube_state::eviction::{FenceNode, ReplaceInstance};
-use nube_state::exec::NoteExec;
-use nube_state::image::OfferImage;
-use nube_state::instance::resize::ResizeInstance;
-use nube_state::join_token::{CreateJoinToken, RedeemJoinToken};
-use nube_state::member::{NewMember, RegisterMembers, RemoveMember};
-use nube_state::snapshot::CreateSnapshot;
-use nube_state::trust::{Ceiling, RemoveNode};
-use nube_state::upload::NoteUpload;
+use nube_state::compute::eviction::{FenceNode, ReplaceInstance};
+use nube_state::compute::exec::NoteExec;
+use nube_state::compute::instance::resize::ResizeInstance;
+use nube_state::storage::image::OfferImage;
+use nube_state::storage::snapshot::CreateSnapshot;
+use nube_state::storage::upload::NoteUpload;
 use nube_state::{
     Accelerator, AccessRole, Blob, Command, DiskFormat, Envelope, Explanation, HostFailurePolicy,
     HostNeeds, HostVerdict, Instance, InstanceStage, InstanceState, Isolation, JoinRole, NodeFacts,
@@ -430,7 +430,7 @@ pub fn access_key(
 
 /// The logout of a session that was issued at log index `id`.
 pub fn end_session(key: AccessKeyId, id: u64, expires_at: TimestampMs) -> Command {
-    let session = nube_state::session::Session {
+    let session = nube_state::identity::session::Session {
         id,
         issued: id,
         expires_at,
@@ -555,7 +555,7 @@ impl TestCluster {
 
 /// Whether the last entry has changed one of the host's networks.
 pub fn has_network_news(state: &State, node: NodeId) -> bool {
-    let mut networks = nube_state::network::of_node(state, node).into_iter();
+    let mut networks = nube_state::network::network::of_node(state, node).into_iter();
     let changes = &state.derived.changes;
     networks.any(|id| changes.may_have_changed(Scope::Network(id), state.index - 1))
 }

@@ -3,7 +3,7 @@
 
 use crate::fixture;
 use nube_state::command::PowerAction;
-use nube_state::instance::lifecycle;
+use nube_state::compute::instance::lifecycle;
 use nube_state::{InstanceState, Network};
 use nube_types::limits::DELETED_KEPT_MS;
 use nube_types::{InstanceId, NodeId};
@@ -325,7 +325,7 @@ fn a_lost_host_leaves_no_state_without_an_end() {
             assert!(cluster.state.evictions.is_empty(), "{state:?} {delete_at}");
             assert_eq!(
                 cluster.state.node_use(NODE),
-                nube_state::node::NodeUse::default()
+                nube_state::cluster::node::NodeUse::default()
             );
             delete(&mut cluster, 3);
             cluster

@@ -1,7 +1,7 @@
 //! A4: replicas compare their states through the log.
 
 use crate::fixture;
-use nube_state::hash_check::{self, CheckStateHash};
+use nube_state::cluster::hash_check::{self, CheckStateHash};
 use nube_state::{Command, Envelope, State, apply, codec};
 use nube_types::NodeId;
 use nube_types::limits::STATE_HASH_EVERY_ENTRIES as EVERY;

@@ -2,8 +2,8 @@
 
 use crate::fixture;
 use nube_state::command::{LaunchInstances, RegisterImage};
-use nube_state::image::{DeleteImageVersions, ExposedPort, find};
-use nube_state::security_group::Protocol;
+use nube_state::network::security_group::Protocol;
+use nube_state::storage::image::{DeleteImageVersions, ExposedPort, find};
 use nube_state::{Command, Outcome, Refusal};
 use nube_types::limits::IMAGE_SHARES_MAX;
 use nube_types::{ImageId, InstanceId, NodeId, ProjectId};

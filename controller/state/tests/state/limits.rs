@@ -1,10 +1,11 @@
 //! Limits on counts, each enforced in the entry that would exceed it.
 
 use crate::fixture;
+use nube_state::cluster::event;
 use nube_state::command::PowerAction;
 use nube_state::request::RememberedRequest;
 use nube_state::{
-    AccessRole, Command, Event, InstanceState, Kind, Outcome, Request, State, apply, codec, event,
+    AccessRole, Command, Event, InstanceState, Kind, Outcome, Request, State, apply, codec,
 };
 use nube_types::limits::{
     EVENTS_MAX, INSTANCES_PER_LAUNCH_MAX, REQUESTS_REMEMBERED_MAX, SSH_KEYS_PER_INSTANCE_MAX,

@@ -17,13 +17,14 @@ use crate::fixture;
 use std::collections::BTreeMap;
 
 use nube_billing::{UsageInterval, verify};
-use nube_state::budget::Action;
+use nube_state::billing::budget::Action;
+use nube_state::cluster::hash_check::CheckStateHash;
+use nube_state::cluster::{clock, operation};
 use nube_state::command::{Command, Envelope, NewInstance, Observed, PowerAction};
-use nube_state::hash_check::CheckStateHash;
-use nube_state::image::DeleteImageVersions;
+use nube_state::storage::image::DeleteImageVersions;
 use nube_state::{
     AccessRole, HostFailurePolicy, InstanceStage, InstanceState, Isolation, JoinRole, Network,
-    Outcome, Quota, State, apply, clock, codec, invariant, operation,
+    Outcome, Quota, State, apply, codec, invariant,
 };
 use nube_types::limits::STOPPING_DEADLINE_MS;
 use nube_types::{

@@ -4,11 +4,10 @@
 use crate::fixture;
 use nube_billing::{Subject, verify};
 use nube_state::command::{LaunchInstances, PowerAction};
-use nube_state::security_group::{self, Only, Protocol};
-use nube_state::{
-    Command, Envelope, Kind, Outcome, Refusal, address, codec, gateway, instance_type, label,
-    route_table,
-};
+use nube_state::compute::instance_type;
+use nube_state::network::security_group::{self, Only, Protocol};
+use nube_state::network::{address, gateway, route_table};
+use nube_state::{Command, Envelope, Kind, Outcome, Refusal, codec, label};
 use nube_types::{
     AddressId, GatewayId, InstanceId, NetworkId, RouteTableId, SecurityGroupId, SubnetId,
 };

@@ -21,13 +21,14 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use nube_billing::Subject;
+use nube_state::cluster::{operator, version};
 use nube_state::command::{ChangeInstance, NodeSeen, PowerAction, Tick};
-use nube_state::image::DeleteImageVersions;
-use nube_state::security_group::{Peer, Protocol};
+use nube_state::network::load_balancer;
+use nube_state::network::security_group::{Peer, Protocol};
+use nube_state::storage::image::DeleteImageVersions;
 use nube_state::{
     AddressTarget, Command, DiskFormat, HostFailurePolicy, Image, Instance, InstanceStage,
     InstanceState, JoinRole, Joined, Node, Outcome, Refusal, SecurityRule, State, codec,
-    load_balancer, operator, version,
 };
 use nube_types::{
     AddressId, ImageId, InstanceId, Mib, NetworkId, NodeId, PlacementEpoch, ProjectId,

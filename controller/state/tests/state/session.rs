@@ -1,8 +1,9 @@
 //! Login sessions: their expiry, and the bounded record of logouts.
 
 use crate::fixture;
-use nube_state::session::{ENDED_PER_KEY_MAX, EndedSessions, Session, TTL_MS};
-use nube_state::{AccessRole, Command, Outcome, Refusal, version};
+use nube_state::cluster::version;
+use nube_state::identity::session::{ENDED_PER_KEY_MAX, EndedSessions, Session, TTL_MS};
+use nube_state::{AccessRole, Command, Outcome, Refusal};
 use nube_types::{AccessKeyId, TimestampMs};
 
 use crate::fixture::{ALICE, TestCluster, request};

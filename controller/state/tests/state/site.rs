@@ -2,14 +2,16 @@
 
 mod leaving;
 
-use nube_state::mail::ChangeMail;
-use nube_state::operation::Status;
-use nube_state::operation::task::{Report, TaskStep};
-use nube_state::person::change::{ChangePerson, NewCredentials};
-use nube_state::person::login::{Claims, LogIn, Proof};
-use nube_state::person::{Code, Person};
-use nube_state::site::{OrderStep, RecordOrder, Setting, certificate};
-use nube_state::{AccessRole, Command, Refusal, RoleBinding, access_key, version};
+use nube_state::cluster::operation::Status;
+use nube_state::cluster::operation::task::{Report, TaskStep};
+use nube_state::cluster::version;
+use nube_state::identity::access_key;
+use nube_state::identity::person::change::{ChangePerson, NewCredentials};
+use nube_state::identity::person::login::{Claims, LogIn, Proof};
+use nube_state::identity::person::{Code, Person};
+use nube_state::site::mail::ChangeMail;
+use nube_state::site::site::{OrderStep, RecordOrder, Setting, certificate};
+use nube_state::{AccessRole, Command, Refusal, RoleBinding};
 use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
 use nube_types::{AccessKeyId, PrincipalId};
 

@@ -8,14 +8,15 @@ mod references;
 
 use crate::fixture;
 use nube_billing::{Subject, UsageInterval};
+use nube_state::cluster::node::NodeUse;
+use nube_state::cluster::operation::Status;
+use nube_state::cluster::operation::moves::Task;
 use nube_state::command::PowerAction;
-use nube_state::instance::DesiredState;
-use nube_state::mail::Topic;
-use nube_state::node::NodeUse;
-use nube_state::operation::Status;
-use nube_state::operation::moves::Task;
-use nube_state::volume::Phase;
-use nube_state::{Command, InstanceState, Operation, Quota, Refusal, Volume, backup};
+use nube_state::compute::instance::DesiredState;
+use nube_state::site::mail::Topic;
+use nube_state::storage::backup;
+use nube_state::storage::volume::Phase;
+use nube_state::{Command, InstanceState, Operation, Quota, Refusal, Volume};
 use nube_types::{BackupId, InstanceId, Mib, NodeId, OperationId, VolumeId};
 
 use crate::fixture::storage::{self, EVERY_S, MOVE, ORIGIN, SOURCE, TARGET, VM, VOLUME, finished};
@@ -119,7 +120,7 @@ fn a_volume_has_one_attachment_until_its_host_confirms_the_detach() {
 fn a_volume_that_the_guest_keeps_returns_to_attached() {
     let mut cluster = attached();
     cluster.done(storage::detach());
-    cluster.pass(nube_state::volume::attach::PROBLEM_MS);
+    cluster.pass(nube_state::storage::volume::attach::PROBLEM_MS);
     assert_eq!(cluster.volume().phase(), Some(Phase::Attached));
     assert!(!cluster.volume().abandoned.is_empty());
 }

@@ -2,9 +2,9 @@
 
 use crate::fixture;
 use nube_state::command::{CreateAccessKey, PowerAction};
+use nube_state::identity::{access_key, project};
 use nube_state::{
-    AccessRole, Command, DiskFormat, InstanceState, Isolation, Outcome, Quota, Refusal, access_key,
-    codec, project,
+    AccessRole, Command, DiskFormat, InstanceState, Isolation, Outcome, Quota, Refusal, codec,
 };
 use nube_types::{AccessKeyId, ImageId, InstanceId, NodeId, PrincipalId};
 

@@ -3,14 +3,15 @@
 mod instances;
 mod networks;
 
-use nube_state::aws::{self, AwsSettings};
+use nube_state::cluster::version;
 use nube_state::command::LaunchInstances;
-use nube_state::instance::behavior::Behavior;
-use nube_state::launch_template::{self, Change};
-use nube_state::scaling_group::Extras;
-use nube_state::security_group::Only;
-use nube_state::volume::Backend;
-use nube_state::{Command, Kind, version};
+use nube_state::compute::instance::behavior::Behavior;
+use nube_state::compute::launch_template::{self, Change};
+use nube_state::compute::scaling_group::Extras;
+use nube_state::network::security_group::Only;
+use nube_state::site::aws::{self, AwsSettings};
+use nube_state::storage::volume::Backend;
+use nube_state::{Command, Kind};
 use nube_types::{
     InstanceId, LaunchTemplateId, NetworkId, NodeId, ScalingGroupId, SubnetId, VolumeId,
 };

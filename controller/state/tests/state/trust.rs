@@ -1,10 +1,11 @@
 //! Limits on what hosts may report, host removal, and the ownership, quota and expiry of uploads.
 
 use crate::fixture;
-use nube_state::join_token::{CreateJoinToken, JoinRole, Joined};
-use nube_state::trust::{self, Ceiling};
+use nube_state::cluster::join_token::{CreateJoinToken, JoinRole, Joined};
+use nube_state::cluster::trust::{self, Ceiling};
+use nube_state::storage::upload;
 use nube_state::{
-    Accelerator, Command, InstanceState, Isolation, NodeFacts, Outcome, Quota, Refusal, upload,
+    Accelerator, Command, InstanceState, Isolation, NodeFacts, Outcome, Quota, Refusal,
 };
 use nube_types::limits::{LINK_BYTES_PER_MS, TRAFFIC_REPORT_MS, UPLOAD_KEPT_MS};
 use nube_types::{InstanceId, Mib, NodeId};

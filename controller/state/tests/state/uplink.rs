@@ -1,13 +1,15 @@
 //! Port ranges, exposed ports, IPv6 prefixes and external networks.
 
 use nube_billing::EXPOSED_PORT;
+use nube_state::cluster::version;
 use nube_state::command::{ApplyPrices, PowerAction};
-use nube_state::exposed_port::{ExposePort, Service};
-use nube_state::scaling_group::Extras;
-use nube_state::uplink::external::Lan;
-use nube_state::uplink::port_range::Ports;
-use nube_state::uplink::{Change, Links, Survey};
-use nube_state::{AddressTarget, Command, Quota, network, subnet, version};
+use nube_state::compute::scaling_group::Extras;
+use nube_state::network::exposed_port::{ExposePort, Service};
+use nube_state::network::uplink::external::Lan;
+use nube_state::network::uplink::port_range::Ports;
+use nube_state::network::uplink::{Change, Links, Survey};
+use nube_state::network::{network, subnet};
+use nube_state::{AddressTarget, Command, Quota};
 use nube_types::net::PublicPrefix;
 use nube_types::{ExposedPortId, InstanceId, NetworkId, NodeId, ProjectId};
 

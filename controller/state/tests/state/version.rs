@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
+use nube_state::billing::closing;
+use nube_state::cluster::{operator, version};
 use nube_state::command::{Observed, PowerAction};
-use nube_state::instance_type::DiskLimits;
-use nube_state::{
-    AccessRole, Command, InstanceStage, InstanceState, InstanceType, closing, codec, operator,
-    version,
-};
+use nube_state::compute::instance_type::DiskLimits;
+use nube_state::{AccessRole, Command, InstanceStage, InstanceState, InstanceType, codec};
 use nube_types::{AccessKeyId, InstanceId, NodeId, PrincipalId};
 
 use crate::fixture::recorded::record;

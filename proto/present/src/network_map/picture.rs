@@ -6,7 +6,7 @@ use nube_proto::v1::{MappedNetwork, NetworkMap};
 use svg::Document;
 use svg::node::element::{Line, Rectangle, Text};
 
-use crate::resource::network::subnet_line;
+use crate::resource::network::network::subnet_line;
 use crate::text::escape;
 
 const COLUMN: usize = 420;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap};
 
-use crate::resource::network::subnet_line;
+use crate::resource::network::network::subnet_line;
 use crate::text::escape;
 
 /// Every line ends with a newline.

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use nube_billing::UtcMonth;
 use nube_billing::statement::{Charge, Item};
-use nube_state::{State, closing};
+use nube_state::State;
+use nube_state::billing::closing;
 use nube_types::ProjectId;
 
 use super::duckdb::{self, Sums};

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 use nube_billing::UtcMonth;
 use nube_billing::party::{Party, Seller};
 use nube_billing::price::MINIMUM_SECONDS_MAX;
+use nube_state::billing::{archive, books, closing};
+use nube_state::cluster::version::{self, RaiseClusterVersion};
 use nube_state::command::{
     ChangeInstance, CreateProject, InitCluster, NewInstance, Observed, PowerAction,
     ReportInstances, Tick,
 };
-use nube_state::image::OfferImage;
-use nube_state::version::{self, RaiseClusterVersion};
+use nube_state::storage::image::OfferImage;
 use nube_state::{
     Blob, Command, Envelope, Instance, InstanceStage, InstanceState, Outcome, Quota, Request,
-    State, apply, archive, books, closing, codec,
+    State, apply, codec,
 };
 use nube_types::{InstanceId, NetworkId, NodeId, ProjectId, RequestId, TimestampMs};
 use sha2::{Digest, Sha256};

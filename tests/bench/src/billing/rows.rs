@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use nube_billing::{EndReason, Subject, Transition, TransitionKind, UsageInterval, UtcMonth};
 use nube_state::State;
-use nube_state::ledger::Description;
+use nube_state::billing::ledger::Description;
 use nube_state::state::Derived;
 use nube_types::{InstanceId, Labels, ProjectId, TimestampMs};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_billing::UtcMonth;
-use nube_state::{State, invoice};
+use nube_state::State;
+use nube_state::billing::invoice;
 use nube_types::TimestampMs;
 use nube_types::limits::NODE_UNREACHABLE_MS;
 

@@ -14,10 +14,9 @@ use nube_billing::UtcMonth;
 use nube_controller::archive::blob_of;
 use nube_controller::auth::secret::Secret;
 use nube_controller::setup::backup;
+use nube_state::billing::{archive, budget, closing};
 use nube_state::command::{AllocateAddress, NodeSeen, Tick};
-use nube_state::{
-    Command, Envelope, Outcome, Request, State, archive, budget, closing, codec, invariant,
-};
+use nube_state::{Command, Envelope, Outcome, Request, State, codec, invariant};
 use nube_types::{AddressId, InstanceId, Name, NodeId, ProjectId, RequestId, TimestampMs};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -133,7 +132,7 @@ impl Year {
         let live = self.hosts.iter().filter(|(_, host)| host.is_live);
         let seen = live.map(|(&node, _)| NodeSeen { node, at }).collect();
         self.apply(None, Command::Tick(Tick { seen }))?;
-        if nube_state::clock::unconfirmed_since(&self.state).is_some() {
+        if nube_state::cluster::clock::unconfirmed_since(&self.state).is_some() {
             self.apply(None, Command::ConfirmClock())?;
         }
         for command in budget::plan(&self.state) {

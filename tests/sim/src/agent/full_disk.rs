@@ -1,7 +1,7 @@
 //! A host's full disk pauses the VMs that write, until there is space again.
 
 use nube_agent::reconciler::core::Input;
-use nube_state::version;
+use nube_state::cluster::version;
 use rand::Rng;
 
 use crate::world::{Event, World};

@@ -3,7 +3,7 @@
 use nube_proto::agent::v1::{AgentMessage, agent_message};
 use nube_proto::v1::InstanceState;
 use nube_state::State;
-use nube_state::operation::moves;
+use nube_state::cluster::operation::moves;
 use nube_types::{InstanceId, NodeId};
 use rand::Rng;
 

@@ -1,7 +1,7 @@
 //! Permanent removal of hosts by an operator. Most removed hosts are destroyed. Some keep running
 //! under an attacker's control, and the cluster must reject them.
 
-use nube_state::trust::{self, RemoveNode};
+use nube_state::cluster::trust::{self, RemoveNode};
 use nube_state::{Command, State};
 use rand::Rng;
 

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use nube_billing::invoice::{Document, is_billable};
 use nube_billing::{Transition, UsageInterval, UtcMonth};
 use nube_controller::archive::blob_of;
-use nube_state::archive::Contents;
-use nube_state::budget::{self, Action};
+use nube_state::billing::archive::Contents;
+use nube_state::billing::budget::{self, Action};
+use nube_state::billing::ledger::Ledger;
+use nube_state::billing::{account, books};
 use nube_state::command::PowerAction;
-use nube_state::ledger::Ledger;
-use nube_state::{
-    Blob, Command, DesiredState, Outcome, Refusal, State, account, books, codec, instance_type,
-};
+use nube_state::compute::instance_type;
+use nube_state::{Blob, Command, DesiredState, Outcome, Refusal, State, codec};
 use nube_types::ProjectId;
 
 use super::{fail, hold};

@@ -1,9 +1,11 @@
 //! Checks the steps of scaling groups: they keep the number of members bounded (C14), and respect
 //! quotas (C19) and spending limits (D9).
 
+use nube_state::billing::budget;
+use nube_state::cluster::operation;
 use nube_state::command::StepScalingGroup;
-use nube_state::scaling_group::{FAILURES_MAX, Phase, members, plan};
-use nube_state::{Command, ScalingGroup, State, budget, operation};
+use nube_state::compute::scaling_group::{FAILURES_MAX, Phase, members, plan};
+use nube_state::{Command, ScalingGroup, State};
 
 use super::hold;
 use crate::marks::Marks;

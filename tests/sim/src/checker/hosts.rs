@@ -1,7 +1,9 @@
 //! Checks what really happens on hosts, regardless of what the cluster has recorded: an instance
 //! runs once (C1, C16), an address is used once (C3), and a volume has one writer (C15).
 
-use nube_state::{State, operation, volume};
+use nube_state::State;
+use nube_state::cluster::operation;
+use nube_state::storage::volume;
 use nube_types::{InstanceId, VolumeId};
 
 use super::hold;

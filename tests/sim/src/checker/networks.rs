@@ -1,7 +1,8 @@
 //! Counts the network commands that took effect, and checks that launches get the public addresses
 //! and labels that they ask for. The state's own invariants C3, C9, C13 and D2 check the rest.
 
-use nube_state::{Command, Outcome, State, address, label};
+use nube_state::network::address;
+use nube_state::{Command, Outcome, State, label};
 
 use super::hold;
 use crate::marks::Marks;

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use nube_controller::replica::clock::cluster::FRESH_MS;
 use nube_controller::replica::watch::{Shown, show};
 use nube_proto::v1;
-use nube_state::{
-    Change, Command, Outcome, Request, State, codec, invariant, operator, project, request,
-    version, watched,
-};
+use nube_state::cluster::{operator, version};
+use nube_state::identity::project;
+use nube_state::{Change, Command, Outcome, Request, State, codec, invariant, request, watched};
 use nube_types::{ProjectId, RequestId, TimestampMs};
 use prost::Message;
 

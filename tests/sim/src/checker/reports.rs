@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nube_agent::reconciler::report::{Change, View};
 use nube_proto::agent::v1::ObservedInstance;
 use nube_proto::v1::InstanceState as Seen;
-use nube_state::operation::moves;
+use nube_state::cluster::operation::moves;
 use nube_state::{Command, Instance, InstanceState, State};
 use nube_types::{InstanceId, NodeId};
 

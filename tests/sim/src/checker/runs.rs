@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nube_agent::host::process::Run;
 use nube_agent::session::hub::TICK_MS;
-use nube_state::operation::moves;
-use nube_state::{DesiredState, Instance, InstanceState, State, version};
+use nube_state::cluster::operation::moves;
+use nube_state::cluster::version;
+use nube_state::{DesiredState, Instance, InstanceState, State};
 use nube_types::limits::STOP_GRACE_MS;
 use nube_types::{InstanceId, TimestampMs};
 

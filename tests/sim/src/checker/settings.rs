@@ -1,6 +1,6 @@
 //! Counts the edits that took effect. The state's own invariant C13 checks them.
 
-use nube_state::archive::Dropped;
+use nube_state::billing::archive::Dropped;
 use nube_state::{Command, Outcome, Refusal, State};
 
 use crate::marks::Marks;

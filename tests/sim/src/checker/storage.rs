@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use nube_state::operation::{Operation, Status, Work};
-use nube_state::volume::Phase;
+use nube_state::cluster::operation::{Operation, Status, Work};
+use nube_state::storage::volume::Phase;
 use nube_state::{Command, Outcome, State};
 use nube_types::{InstanceId, VolumeId};
 

@@ -6,11 +6,14 @@ use std::collections::BTreeMap;
 use nube_billing::party::{Party, Seller};
 use nube_billing::terms::{Rules, Terms};
 use nube_billing::{DISK, IMAGE, UtcMonth};
-use nube_state::budget::{self, Action, Budget, Threshold};
+use nube_state::billing::budget::{self, Action, Budget, Threshold};
+use nube_state::billing::{account, books};
+use nube_state::cluster::node::overcommit::Overcommit;
+use nube_state::cluster::version;
 use nube_state::command::{AddCredit, ApplyPrices, CreditInvoice};
-use nube_state::node::overcommit::Overcommit;
-use nube_state::webhook::CreateWebhook;
-use nube_state::{Command, InstanceType, State, account, address, books, version};
+use nube_state::network::address;
+use nube_state::site::webhook::CreateWebhook;
+use nube_state::{Command, InstanceType, State};
 use nube_types::{Mib, Nanos, ProjectId, TimestampMs, WebhookId};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -188,7 +191,8 @@ fn details(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
         2 => Command::RequestBuyer(project, random.random_bool(0.8).then(|| Box::new(party))),
         3 => Command::SetExchangeRate(books::first_open(state), cents(random, 500)),
         4 => {
-            let next = nube_state::invoice::numbering::next(state).0 + random.random_range(0..3);
+            let next =
+                nube_state::billing::invoice::numbering::next(state).0 + random.random_range(0..3);
             Command::SetNextInvoiceNumber(nube_billing::invoice::InvoiceNumber(next))
         }
         _ => Command::SetVatRate(project, random.random_bool(0.7).then_some(2_300)),

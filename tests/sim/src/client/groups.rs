@@ -2,8 +2,9 @@
 //! outdated when they are applied.
 
 use nube_state::command::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
-use nube_state::scaling_group::{self, Template};
-use nube_state::{Command, HostNeeds, ScalingGroup, State, network};
+use nube_state::compute::scaling_group::{self, Template};
+use nube_state::network::network;
+use nube_state::{Command, HostNeeds, ScalingGroup, State};
 use nube_types::{Labels, ProjectId, ScalingGroupId};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -32,7 +33,7 @@ pub fn draw(
 }
 
 fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Option<Command> {
-    let image = nube_state::image::of_project(state, project).next()?;
+    let image = nube_state::storage::image::of_project(state, project).next()?;
     let keys = state.ssh_keys.iter().filter(|key| key.project == project);
     let template = Template {
         instance_type: TYPE.to_owned(),

@@ -5,10 +5,9 @@ use nube_state::command::{
     AllocateAddress, AssociateAddress, ChangeSecurityRules, CreateNetwork, CreateSecurityGroup,
     CreateSubnet, ImportSshKey, Labeled,
 };
-use nube_state::security_group::{self, Direction, Only, Peer, Protocol};
-use nube_state::{
-    Command, Kind, Network, SecurityRule, State, address, gateway, network, route_table,
-};
+use nube_state::network::security_group::{self, Direction, Only, Peer, Protocol};
+use nube_state::network::{address, gateway, network, route_table};
+use nube_state::{Command, Kind, Network, SecurityRule, State};
 use nube_types::{
     AddressId, GatewayId, Labels, NetworkId, ProjectId, RouteTableId, SecurityGroupId,
     SecurityRuleId, SshKeyId, SubnetId,

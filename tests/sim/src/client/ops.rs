@@ -4,16 +4,16 @@
 use nube_controller::placement;
 use nube_controller::placement::fleet::Hosts;
 use nube_scheduler::{Driver, Isolation, Strategy};
+use nube_state::cluster::operator::{self, RevokeOperatorCertificates};
 use nube_state::command::{
     ChangeInstance, CreateProject, ImportSshKey, LaunchInstances, LaunchOptions, NewInstance,
     PowerAction, RegisterImage,
 };
-use nube_state::instance::HostFailurePolicy;
-use nube_state::instance::resize::ResizeInstance;
-use nube_state::operator::{self, RevokeOperatorCertificates};
+use nube_state::compute::instance::HostFailurePolicy;
+use nube_state::compute::instance::resize::ResizeInstance;
+use nube_state::identity::project;
 use nube_state::{
     Blob, Command, Datasource, DiskFormat, DiskUse, Firmware, InstanceState, Outcome, Quota, State,
-    project,
 };
 use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, SshKeyId};
 use rand::Rng;
@@ -296,12 +296,14 @@ fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
         firmware: Firmware::Bios,
         exposed_ports: Vec::new(),
         layer: None,
-        hints: random.random_bool(0.5).then_some(nube_state::image::Hints {
-            keeps_interface_name: false,
-            memory: Mib(512),
-            vcpus: 2,
-            user_data: Some(nube_state::image::UserDataSupport::CloudInit),
-        }),
+        hints: random
+            .random_bool(0.5)
+            .then_some(nube_state::storage::image::Hints {
+                keeps_interface_name: false,
+                memory: Mib(512),
+                vcpus: 2,
+                user_data: Some(nube_state::storage::image::UserDataSupport::CloudInit),
+            }),
         disk_use: DiskUse::Unknown,
         boot: None,
     })
@@ -341,7 +343,7 @@ pub(super) fn launch(
     (pack, replace, options): (bool, bool, Option<LaunchOptions>),
 ) -> Made {
     let size = state.instance_types.get(&TYPE.to_owned());
-    let image = nube_state::image::of_project(state, owner).next();
+    let image = nube_state::storage::image::of_project(state, owner).next();
     let (Some(size), Some(image)) = (size, image) else {
         return Made::Refused("a launch without an image");
     };
@@ -404,7 +406,7 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
     let project = known.projects[random.random_range(0..known.projects.len())];
     let state = check.reference.state();
-    if nube_state::image::of_project(state, project)
+    if nube_state::storage::image::of_project(state, project)
         .next()
         .is_none()
     {

@@ -1,18 +1,21 @@
 //! Client operations on labels, instance settings and SSH keys, onboarding and logouts. They are
 //! drawn from the reference state, so they may be outdated when they are applied.
 
+use nube_state::DiskFormat;
+use nube_state::cluster::node::overcommit::Overcommit;
+use nube_state::cluster::version;
 use nube_state::command::{
     CreatePrincipal, CreateProject, LaunchOptions, OnboardProject, RebuildInstance, RevokeSshKey,
     SetLabels, UpdateInstance,
 };
-use nube_state::instance::media::{Change, ChangeMedia};
-use nube_state::instance::sleep::Request;
-use nube_state::node::overcommit::Overcommit;
-use nube_state::session::Session;
+use nube_state::compute::hardware;
+use nube_state::compute::instance::media::{Change, ChangeMedia};
+use nube_state::compute::instance::sleep::Request;
+use nube_state::identity::session::Session;
+use nube_state::network::network;
 use nube_state::{
-    Command, DesiredState, Instance, InstanceState, Kind, PrincipalKind, SshKey, State, network,
+    Command, DesiredState, Instance, InstanceState, Kind, PrincipalKind, SshKey, State,
 };
-use nube_state::{DiskFormat, hardware, version};
 use nube_types::hardware::{Choice, Devices, DiskBus};
 use nube_types::sleep::Policy;
 use nube_types::{
@@ -119,7 +122,7 @@ fn media(random: &mut StdRng, state: &State, instance: &Instance) -> Option<Comm
     let project = instance.project;
     let is_disc = random.random_bool(0.6);
     let wanted = if is_disc { "disc" } else { "rescue" };
-    let Some(image) = nube_state::image::find(state, project, wanted) else {
+    let Some(image) = nube_state::storage::image::find(state, project, wanted) else {
         let mut image = state.images.get(&instance.image)?.spec.clone();
         (image.id, image.project, image.name) = (ImageId(random.random()), project, name(wanted));
         (image.clones_of, image.layer, image.virtual_size_bytes) = (None, None, 1 << 20);
@@ -166,7 +169,7 @@ fn resource(
     key: Option<&SshKey>,
 ) -> Option<(Kind, u64)> {
     let network = network::default_of(state, project)?.id.0;
-    let image = nube_state::image::of_project(state, project).next();
+    let image = nube_state::storage::image::of_project(state, project).next();
     Some(match random.random_range(0..6) {
         0 => (Kind::Project, project.0),
         1 => (Kind::SecurityGroup, project.0),

@@ -1,15 +1,16 @@
 //! Client operations on the site, people, mail, accounts and tasks. They are drawn from the
 //! reference state, so they may be outdated when they are applied.
 
+use nube_state::cluster::operation::task::{Report, StartTask, TaskKind, TaskStep};
+use nube_state::cluster::operation::{self, Work};
+use nube_state::cluster::version;
 use nube_state::command::CreateAccessKey;
-use nube_state::invitation::Invite;
-use nube_state::mail::ChangeMail;
-use nube_state::operation::task::{Report, StartTask, TaskKind, TaskStep};
-use nube_state::operation::{self, Work};
-use nube_state::person::change::ChangePerson;
-use nube_state::person::login::{LogIn, Proof};
-use nube_state::site::{self, MailServer, OrderStep, RecordOrder, Setting};
-use nube_state::{AccessRole, Command, State, version};
+use nube_state::identity::invitation::Invite;
+use nube_state::identity::person::change::ChangePerson;
+use nube_state::identity::person::login::{LogIn, Proof};
+use nube_state::site::mail::ChangeMail;
+use nube_state::site::site::{self, MailServer, OrderStep, RecordOrder, Setting};
+use nube_state::{AccessRole, Command, State};
 use nube_types::{AccessKeyId, Nanos, OperationId, PrincipalId, ProjectId};
 use rand::Rng;
 use rand::rngs::StdRng;

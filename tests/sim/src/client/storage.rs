@@ -2,17 +2,18 @@
 //! they may be outdated when they are applied.
 
 use nube_controller::placement::fleet::Hosts;
-use nube_state::backup::{self, Origin};
+use nube_state::cluster::operation;
+use nube_state::cluster::trust::Ceiling;
 use nube_state::command::{
     AdoptInstance, AdoptVolume, AttachVolume, ChangeInstance, CreateVolume, DiscardDisk,
     EvacuateNode, LaunchWithVolumes, MoveInstance, PowerAction, SetBackupSchedule, StartBackup,
     UpdateVolume,
 };
-use nube_state::trust::Ceiling;
-use nube_state::volume::attach::Wanted;
-use nube_state::volume::bound::NewVolume;
-use nube_state::volume::{self, Backend};
-use nube_state::{Command, DesiredState, Instance, State, Volume, operation};
+use nube_state::storage::backup::{self, Origin};
+use nube_state::storage::volume::attach::Wanted;
+use nube_state::storage::volume::bound::NewVolume;
+use nube_state::storage::volume::{self, Backend};
+use nube_state::{Command, DesiredState, Instance, State, Volume};
 use nube_types::limits::{BACKUP_EVERY_S, VOLUME_IOPS, VOLUME_MIB_PER_S};
 use nube_types::{
     BackupId, InstanceId, Labels, Mib, OperationId, PlacementEpoch, ProjectId, VolumeId,
@@ -138,7 +139,7 @@ fn any_backup(random: &mut StdRng, state: &State, project: ProjectId) -> Option<
 }
 
 fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
-    let image = nube_state::image::of_project(state, project).next();
+    let image = nube_state::storage::image::of_project(state, project).next();
     let (image, backup) = match random.random_range(0..3) {
         0 => (image.map(|image| image.id), None),
         1 => (None, any_backup(random, state, project)),

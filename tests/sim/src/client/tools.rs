@@ -1,13 +1,12 @@
 //! Client operations on NAT gateways, prefix lists, ACLs, launch templates and the AWS settings.
 
-use nube_state::aws::AwsSettings;
 use nube_state::command::{AddSecurityRule, AllocateAddress};
-use nube_state::network::acl::SetAclEntry;
-use nube_state::security_group::{self, Direction, Peer, Protocol};
-use nube_state::{
-    Command, Kind, Network, SecurityRule, State, address, launch_template, nat_gateway, network,
-    prefix_list, route_table,
-};
+use nube_state::compute::launch_template;
+use nube_state::network::network::acl::SetAclEntry;
+use nube_state::network::security_group::{self, Direction, Peer, Protocol};
+use nube_state::network::{address, nat_gateway, network, prefix_list, route_table};
+use nube_state::site::aws::AwsSettings;
+use nube_state::{Command, Kind, Network, SecurityRule, State};
 use nube_types::{
     AddressId, LaunchTemplateId, NatGatewayId, PrefixListId, ProjectId, SecurityRuleId,
 };

@@ -1,10 +1,11 @@
 //! Client operations on the uplink and on exposed ports.
 
-use nube_state::exposed_port::{self, ExposePort, Service};
-use nube_state::uplink::external::Lan;
-use nube_state::uplink::port_range::Ports;
-use nube_state::uplink::{self, Change, Survey};
-use nube_state::{AddressTarget, Command, Kind, Network, State, subnet};
+use nube_state::network::exposed_port::{self, ExposePort, Service};
+use nube_state::network::subnet;
+use nube_state::network::uplink::external::Lan;
+use nube_state::network::uplink::port_range::Ports;
+use nube_state::network::uplink::{self, Change, Survey};
+use nube_state::{AddressTarget, Command, Kind, Network, State};
 use nube_types::net::PublicPrefix;
 use nube_types::{ExposedPortId, NetworkId};
 use rand::Rng;

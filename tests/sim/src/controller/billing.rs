@@ -1,8 +1,9 @@
 //! The leader's billing loops, using the real plans. Each takes one step per round, so that faults
 //! fall between the steps. A step that commits late is proposed again.
 
-use nube_state::webhook::{self, RecordDelivery};
-use nube_state::{Command, archive, budget, closing, codec};
+use nube_state::billing::{archive, budget, closing};
+use nube_state::site::webhook::{self, RecordDelivery};
+use nube_state::{Command, codec};
 use rand::Rng;
 
 use crate::world::World;

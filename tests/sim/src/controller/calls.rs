@@ -3,7 +3,8 @@
 //! one step per event.
 
 use nube_consensus::ProposeError;
-use nube_state::{Command, Envelope, Outcome, Refusal, Request, codec, request, version};
+use nube_state::cluster::version;
+use nube_state::{Command, Envelope, Outcome, Refusal, Request, codec, request};
 use nube_types::TimestampMs;
 
 use super::Waiter;

@@ -3,9 +3,10 @@
 
 use nube_controller::reconcile::{backups, moves};
 use nube_scheduler::Request;
-use nube_state::backup::job::{self, Files};
-use nube_state::backup::{self, Origin};
-use nube_state::{Blob, Command, DiskUse, Operation, State, apply, operation};
+use nube_state::cluster::operation;
+use nube_state::storage::backup::job::{self, Files};
+use nube_state::storage::backup::{self, Origin};
+use nube_state::{Blob, Command, DiskUse, Operation, State, apply};
 use nube_types::queue::Rotation;
 use nube_types::{NodeId, OperationId};
 use rand::Rng;

@@ -2,10 +2,11 @@
 
 use nube_billing::statement::Item;
 use nube_billing::{RatedLine, Report, Subject, verify};
-use nube_state::archive::{self, Contents};
+use nube_state::billing::archive::{self, Contents};
+use nube_state::billing::ledger::Ledger;
+use nube_state::billing::usage;
 use nube_state::command::PowerAction;
-use nube_state::ledger::Ledger;
-use nube_state::{Blob, codec, usage};
+use nube_state::{Blob, codec};
 use nube_types::{InstanceId, TimestampMs};
 
 use super::{NODE, VM, cloud, priced_cloud};

@@ -1,9 +1,10 @@
 //! Budgets and prepaid credit.
 
 use nube_billing::invoice::Credit;
-use nube_state::budget::{Action, credit_left, in_force};
+use nube_state::billing::account;
+use nube_state::billing::budget::{Action, credit_left, in_force};
 use nube_state::command::{PowerAction, Tick};
-use nube_state::{Command, DesiredState, InstanceState, Reason, Refusal, account, codec};
+use nube_state::{Command, DesiredState, InstanceState, Reason, Refusal, codec};
 use nube_types::{ImageId, InstanceId, Nanos};
 
 use super::{VM, cloud, launch};

@@ -1,7 +1,9 @@
 //! Cluster time that skips ahead, as after a start with a wrong clock.
 
-use nube_state::budget::{self, Action};
-use nube_state::{Command, DesiredState, clock, closing};
+use nube_state::billing::budget::{self, Action};
+use nube_state::billing::closing;
+use nube_state::cluster::clock;
+use nube_state::{Command, DesiredState};
 
 use super::{VM, cloud};
 use crate::fixture::billing::{budget, cents};

@@ -1,9 +1,10 @@
 //! One-off charges, mailed invoices, reminders and suspensions.
 
 use nube_billing::invoice::InvoiceNumber;
+use nube_state::billing::account;
 use nube_state::command::PowerAction;
-use nube_state::mail::{ChangeMail, Topic};
-use nube_state::{Command, DesiredState, InstanceState, account};
+use nube_state::site::mail::{ChangeMail, Topic};
+use nube_state::{Command, DesiredState, InstanceState};
 use nube_types::limits::DELIVERIES_PENDING_MAX;
 
 use super::{VM, accounted_cloud};

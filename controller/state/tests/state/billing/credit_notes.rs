@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use nube_billing::UtcMonth;
 use nube_billing::invoice::{Credit, InvoiceNumber};
 use nube_billing::statement::{Charge, Item};
-use nube_state::closing::IssueInvoices;
+use nube_state::billing::closing::IssueInvoices;
+use nube_state::billing::{account, books, invoice};
 use nube_state::command::AddCredit;
-use nube_state::{Command, Outcome, account, books, invoice};
+use nube_state::{Command, Outcome};
 use nube_types::Nanos;
 use proptest::prelude::*;
 

@@ -1,8 +1,10 @@
 //! Nothing is free by accident, and nobody pays more by accident, from cluster version 3.
 
+use nube_state::billing::account;
 use nube_state::command::InitCluster;
-use nube_state::mail::Topic;
-use nube_state::{Command, State, account, apply, instance_type};
+use nube_state::compute::instance_type;
+use nube_state::site::mail::Topic;
+use nube_state::{Command, State, apply};
 use nube_types::{InstanceId, Mib, NodeId};
 
 use crate::fixture::billing::{party, resident, seller_of};

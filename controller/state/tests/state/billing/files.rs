@@ -1,8 +1,10 @@
 //! Each stored file has a project that pays for it. The fixture's image has a disk of 300 MiB and a
 //! kernel of 9 MiB.
 
+use nube_state::billing::usage;
 use nube_state::command::{CreateVolume, LaunchInstances, PowerAction, RegisterImage};
-use nube_state::{Blob, Command, InstanceState, Quota, Refusal, image, kept, upload, usage};
+use nube_state::storage::{image, kept, upload};
+use nube_state::{Blob, Command, InstanceState, Quota, Refusal};
 use nube_types::{ImageId, InstanceId, Mib, ProjectId, VolumeId};
 
 use super::{NODE, VM, accounted_cloud, cloud, launch};

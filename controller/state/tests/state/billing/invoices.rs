@@ -2,9 +2,10 @@
 
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::Vat;
+use nube_state::billing::ledger::Ledger;
+use nube_state::billing::{account, closing, invoice, usage};
 use nube_state::command::AllocateAddress;
-use nube_state::ledger::Ledger;
-use nube_state::{Command, InstanceState, Outcome, Quota, account, closing, invoice, usage};
+use nube_state::{Command, InstanceState, Outcome, Quota};
 use nube_types::{AddressId, ProjectId};
 
 use super::{HOUR_MS, NODE, VM, cloud, priced_cloud};

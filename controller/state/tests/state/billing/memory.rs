@@ -2,9 +2,10 @@
 
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
+use nube_state::billing::invoice::Chain;
+use nube_state::billing::{archive, budget};
 use nube_state::command::{PowerAction, SetLabels};
-use nube_state::invoice::Chain;
-use nube_state::{Command, Kind, Quota, apply, archive, budget};
+use nube_state::{Command, Kind, Quota, apply};
 use nube_types::limits::{HISTORY_BYTES_MIN, HISTORY_BYTES_PER_INSTANCE, INVOICE_OPEN_MONTHS};
 use nube_types::{Labels, VolumeId};
 

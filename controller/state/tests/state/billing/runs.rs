@@ -1,7 +1,7 @@
 //! Compute is billed from what hosts report, whatever the desired state is by then.
 
 use nube_billing::verify;
-use nube_state::budget::Action;
+use nube_state::billing::budget::Action;
 use nube_state::command::PowerAction;
 use nube_state::{InstanceStage as Stage, InstanceState as Is};
 

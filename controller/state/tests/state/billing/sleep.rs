@@ -1,12 +1,13 @@
 //! Sleeping instances are billed from their host's journal.
 
 use nube_billing::{Subject, rate, verify};
-use nube_state::budget::Action;
+use nube_state::billing::budget::Action;
+use nube_state::cluster::node::overcommit::Overcommit;
+use nube_state::cluster::operation::moves::Task;
+use nube_state::cluster::version;
 use nube_state::command::PowerAction;
-use nube_state::instance::sleep::{ReportSleep, Request};
-use nube_state::node::overcommit::Overcommit;
-use nube_state::operation::moves::Task;
-use nube_state::{Command, InstanceState as Is, Node, Refusal, version};
+use nube_state::compute::instance::sleep::{ReportSleep, Request};
+use nube_state::{Command, InstanceState as Is, Node, Refusal};
 use nube_types::hardware::DRIVER;
 use nube_types::sleep::{Entry, Policy};
 use nube_types::{InstanceId, NodeId, PlacementEpoch, TimestampMs};

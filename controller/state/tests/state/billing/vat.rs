@@ -2,7 +2,9 @@
 
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Vat};
-use nube_state::{Command, account, closing, mail, webhook};
+use nube_state::Command;
+use nube_state::billing::{account, closing};
+use nube_state::site::{mail, webhook};
 use nube_types::Nanos;
 
 use super::{HOUR_MS, VM, accounted_cloud, cloud};

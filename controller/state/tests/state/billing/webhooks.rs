@@ -1,8 +1,8 @@
 //! The queue of webhook messages.
 
 use nube_billing::invoice::InvoiceNumber;
-use nube_state::budget::{Action, Threshold};
-use nube_state::webhook::{self, Notice};
+use nube_state::billing::budget::{Action, Threshold};
+use nube_state::site::webhook::{self, Notice};
 use nube_state::{Command, Refusal};
 use nube_types::WebhookId;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use nube_state::command::{LaunchInstances, TargetVerdict};
-use nube_state::security_group::{self, Peer, Protocol};
-use nube_state::{Command, HostFailurePolicy, State, load_balancer, network, route_table};
+use nube_state::network::security_group::{self, Peer, Protocol};
+use nube_state::network::{load_balancer, network, route_table};
+use nube_state::{Command, HostFailurePolicy, State};
 use nube_types::limits::{LINK_BYTES_PER_MS, TRAFFIC_REPORT_MS};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{AddressId, InstanceId, NetworkId, NodeId, SecurityGroupId, SubnetId};
@@ -222,11 +223,11 @@ fn picture(state: &State, id: NetworkId) -> Picture {
             i.id, i.address, i.node, i.epoch
         ));
         groups.extend(groups_of.iter().map(|group| format!("{:?}", group.rules)));
-        let elastic = nube_state::address::of_instance(state, i.id);
+        let elastic = nube_state::network::address::of_instance(state, i.id);
         addresses.extend(elastic.map(|a| format!("{} {}", a.address, i.id)));
     }
     let balancers = load_balancer::of_network(state, id).map(|lb| {
-        let elastic = nube_state::address::of_load_balancer(state, lb.id);
+        let elastic = nube_state::network::address::of_load_balancer(state, lb.id);
         let (targets, announcer) = (
             load_balancer::targets(state, lb),
             load_balancer::announcer(state, lb),

@@ -1,6 +1,6 @@
 //! Random commands for gateways, route tables, networks without a first subnet, and their rules.
 
-use nube_state::security_group::Only;
+use nube_state::network::security_group::Only;
 use nube_state::{Command, Kind, SecurityRule};
 use nube_types::{GatewayId, NetworkId, RouteTableId, SubnetId};
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! The scenario of a volume, its backups and a move, with one interruption.
 
+use nube_state::cluster::operation::moves::{self, Task};
 use nube_state::command::PowerAction;
-use nube_state::operation::moves::{self, Task};
 use nube_state::{Command, Instance, State};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};

@@ -10,8 +10,8 @@ mod owner;
 
 use std::collections::BTreeSet;
 
-use nube_state::budget::Action;
-use nube_state::scaling_group::{self, FAILURES_MAX, Obstacle, plan};
+use nube_state::billing::budget::Action;
+use nube_state::compute::scaling_group::{self, FAILURES_MAX, Obstacle, plan};
 use nube_state::{Command, DesiredState, InstanceState, Quota, Refusal, ScalingGroup};
 use nube_types::{ImageId, InstanceId, LoadBalancerId, NodeId, SubnetId};
 

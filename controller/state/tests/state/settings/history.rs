@@ -1,10 +1,10 @@
 //! Usage keeps the labels that it had. Everything here costs 1.00 a unit and starts at hour 1.
 
 use nube_billing::{RatedLine, Subject};
-use nube_state::archive::Contents;
+use nube_state::billing::archive::Contents;
+use nube_state::billing::ledger::Ledger;
 use nube_state::command::{PowerAction, SetLabels};
 use nube_state::label::history::History;
-use nube_state::ledger::Ledger;
 use nube_state::{Command, Kind, Refusal};
 use nube_types::limits::LABEL_HISTORY_BYTES_MAX;
 use nube_types::{AddressId, Mib, TimestampMs};

@@ -2,7 +2,8 @@
 
 use nube_state::change_log::Scope;
 use nube_state::command::{PowerAction, RegisterImage};
-use nube_state::{Command, DiskFormat, InstanceState, Kind, Refusal, instance};
+use nube_state::compute::instance;
+use nube_state::{Command, DiskFormat, InstanceState, Kind, Refusal};
 use nube_types::{ImageId, InstanceId, Mib, TimestampMs};
 
 use super::{HOUR_MS, NODE, VM, cloud, priced_cloud};

@@ -2,7 +2,7 @@
 
 use nube_state::change_log::Scope;
 use nube_state::command::{LaunchInstances, PowerAction};
-use nube_state::instance::keys::{self, KeyChanges, KeyState};
+use nube_state::compute::instance::keys::{self, KeyChanges, KeyState};
 use nube_state::{Command, Refusal};
 use nube_types::{ImageId, InstanceId, NodeId, SshKeyId};
 

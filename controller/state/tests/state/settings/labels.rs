@@ -1,7 +1,8 @@
 //! Editing the labels of every kind of resource.
 
 use nube_state::command::SetLabels;
-use nube_state::{Command, Kind, Refusal, label, load_balancer};
+use nube_state::network::load_balancer;
+use nube_state::{Command, Kind, Refusal, label};
 use nube_types::{Labels, LoadBalancerId};
 
 use super::{NODE, VM, cloud};

@@ -1,6 +1,7 @@
 //! Onboarding creates a project, its admin and an access key, or none of them.
 
-use nube_state::{AccessRole, Outcome, Refusal, access_key};
+use nube_state::identity::access_key;
+use nube_state::{AccessRole, Outcome, Refusal};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 
 use super::cloud;

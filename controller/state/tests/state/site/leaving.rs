@@ -1,9 +1,9 @@
 //! What ends when a person leaves a project or loses a password, from cluster version 3.
 
-use nube_state::account::{self, suspension};
-use nube_state::invitation;
-use nube_state::mail::Topic;
-use nube_state::site::{AcmeBinding, current};
+use nube_state::billing::account::{self, suspension};
+use nube_state::identity::invitation;
+use nube_state::site::mail::Topic;
+use nube_state::site::site::{AcmeBinding, current};
 
 use super::*;
 use crate::fixture::billing::party;

@@ -1,10 +1,12 @@
 //! Instances and volumes that hosts have, and that the state places elsewhere or does not know.
 
-use nube_state::adoption::NewRecord;
-use nube_state::backup::Origin;
+use nube_state::cluster::adoption::NewRecord;
+use nube_state::cluster::version;
 use nube_state::command::{AdoptInstance, AdoptVolume, DiscardDisk, LaunchOptions};
-use nube_state::volume::Content;
-use nube_state::{Command, DesiredState, InstanceState, Refusal, network, version};
+use nube_state::network::network;
+use nube_state::storage::backup::Origin;
+use nube_state::storage::volume::Content;
+use nube_state::{Command, DesiredState, InstanceState, Refusal};
 use nube_types::hardware::Hardware;
 use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, VolumeId};
 
@@ -87,7 +89,7 @@ fn the_commands_of_a_restore_are_recorded() {
         adopt_new(InstanceId(66), host, 1_000),
         discard(Origin::Volume(VolumeId(67)), host),
         Command::ConfirmClock(),
-        Command::SetNodeCeiling(host, nube_state::trust::Ceiling::default()),
+        Command::SetNodeCeiling(host, nube_state::cluster::trust::Ceiling::default()),
     ];
     record("restore", &commands);
     for command in &commands[1..] {

@@ -1,10 +1,12 @@
 //! Backups of all of an instance's disks, and a container's root as a data volume.
 
-use nube_state::backup::Origin;
+use nube_state::cluster::operation::Status;
+use nube_state::cluster::{operation, version};
 use nube_state::command::{CreateVolume, RegisterImage, SetBackupSchedule, StartBackup};
-use nube_state::operation::Status;
-use nube_state::volume::Content;
-use nube_state::{Command, DiskFormat, backup, operation, version};
+use nube_state::storage::backup;
+use nube_state::storage::backup::Origin;
+use nube_state::storage::volume::Content;
+use nube_state::{Command, DiskFormat};
 use nube_types::hardware::DRIVER;
 use nube_types::{BackupId, OperationId};
 

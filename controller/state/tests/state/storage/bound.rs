@@ -1,7 +1,8 @@
 //! Volumes that are created or deleted with an instance, and backups of unused ones.
 
 use nube_state::command::PowerAction;
-use nube_state::{Command, InstanceState, Kind, Quota, Refusal, label, volume};
+use nube_state::storage::volume;
+use nube_state::{Command, InstanceState, Kind, Quota, Refusal, label};
 use nube_types::{BackupId, InstanceId, VolumeId};
 
 use super::{SECOND_VM, attached};
@@ -165,7 +166,7 @@ fn a_restored_ceph_volume_is_not_backed_up_as_blank() {
             storage::create(VOLUME, 64),
         ]);
         let mut volume = cluster.state.volumes.get(&VOLUME).expect("created").clone();
-        volume.backend = nube_state::volume::Backend::Ceph;
+        volume.backend = nube_state::storage::volume::Backend::Ceph;
         cluster.state.volumes.put(volume);
         let known = cluster.state.cluster.as_mut().expect("initialised");
         known.restored_at = Some(cluster.state.index);

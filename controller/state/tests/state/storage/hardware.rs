@@ -2,9 +2,11 @@
 
 mod media;
 
+use nube_state::cluster::version;
 use nube_state::command::{LaunchWithVolumes, PowerAction};
-use nube_state::hardware::{self, Boot, Change};
-use nube_state::{Command, InstanceState, Refusal, backup, version};
+use nube_state::compute::hardware::{self, Boot, Change};
+use nube_state::storage::backup;
+use nube_state::{Command, InstanceState, Refusal};
 use nube_types::hardware::{Choice, DRIVER, Devices, DiskBus, EMULATED_DRIVER, Hardware};
 use nube_types::{BackupId, ImageId, InstanceId, NodeId, VolumeId};
 

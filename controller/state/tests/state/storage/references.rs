@@ -1,7 +1,7 @@
 //! Deletes of resources that others refer to.
 
-use nube_state::backup::Origin;
 use nube_state::command::{PowerAction, StartBackup};
+use nube_state::storage::backup::Origin;
 use nube_state::{Command, DesiredState, Instance, InstanceState, invariant};
 use nube_types::{ImageId, InstanceId, OperationId};
 

@@ -1,9 +1,10 @@
 //! Instances' behavior, resizes that keep the disk, and the places and templates of scaling groups.
 
-use nube_state::instance::behavior::Behavior;
-use nube_state::instance::resize::ResizeInstance;
-use nube_state::scaling_group::Extras;
-use nube_state::{Command, DesiredState, InstanceState, volume};
+use nube_state::compute::instance::behavior::Behavior;
+use nube_state::compute::instance::resize::ResizeInstance;
+use nube_state::compute::scaling_group::Extras;
+use nube_state::storage::volume;
+use nube_state::{Command, DesiredState, InstanceState};
 use nube_types::text::POWERED_OFF;
 use nube_types::{ImageId, InstanceId, NodeId, SubnetId};
 

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use nube_state::network::acl::SetAclEntry;
-use nube_state::prefix_list::{Change, Entries};
-use nube_state::security_group::{Direction, Peer, Protocol};
-use nube_state::{Command, SecurityRule, nat_gateway, network};
+use nube_state::network::network::acl::SetAclEntry;
+use nube_state::network::prefix_list::{Change, Entries};
+use nube_state::network::security_group::{Direction, Peer, Protocol};
+use nube_state::network::{nat_gateway, network};
+use nube_state::{Command, SecurityRule};
 use nube_types::limits::RULES_PER_SECURITY_GROUP_MAX;
 use nube_types::{
     AddressId, NatGatewayId, NodeId, PrefixListId, ProjectId, RouteTableId, SecurityGroupId,

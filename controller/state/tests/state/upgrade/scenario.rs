@@ -1,11 +1,14 @@
 //! A scenario of about two hundred entries that uses every command. Each release's golden history
 //! is recorded from it, so add new commands here.
 
+use nube_state::billing::{archive, closing};
+use nube_state::cluster::hash_check;
 use nube_state::command::PowerAction;
-use nube_state::security_group::Protocol;
+use nube_state::network::security_group::Protocol;
+use nube_state::site::webhook;
 use nube_state::{
     AccessRole, Blob, Command, Envelope, InstanceState, Isolation, JoinRole, Kind, Quota, Request,
-    State, apply, archive, closing, hash_check, webhook,
+    State, apply,
 };
 use nube_types::{
     AccessKeyId, AddressId, ImageId, InstanceId, Mib, NetworkId, NodeId, PrincipalId, ProjectId,

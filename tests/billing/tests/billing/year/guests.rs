@@ -3,12 +3,12 @@
 use anyhow::{Context, Result};
 use nube_billing::UtcMonth;
 use nube_controller::auth::secret::public_text;
-use nube_state::budget::{self, Action};
+use nube_state::billing::budget::{self, Action};
 use nube_state::command::{
     ChangeInstance, InstanceTraffic, LaunchInstances, NewInstance, Observed, PowerAction,
     ReportInstances, ReportTraffic,
 };
-use nube_state::instance::resize::ResizeInstance;
+use nube_state::compute::instance::resize::ResizeInstance;
 use nube_state::{
     Accelerator, Command, HostFailurePolicy, HostNeeds, InstanceStage, InstanceState, Isolation,
     NodeFacts,

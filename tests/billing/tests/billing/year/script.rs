@@ -2,10 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use nube_billing::Subject;
+use nube_state::Command;
+use nube_state::billing::{books, budget, usage};
+use nube_state::cluster::trust::RemoveNode;
 use nube_state::command::{AllocateAddress, PowerAction, SetNodeReachable};
-use nube_state::snapshot::{self, CreateSnapshot};
-use nube_state::trust::RemoveNode;
-use nube_state::{Command, books, budget, usage};
+use nube_state::storage::snapshot::{self, CreateSnapshot};
 use nube_types::{AddressId, ImageId, InstanceId, Name, NodeId, ProjectId, TimestampMs};
 use rand::Rng;
 
@@ -155,7 +156,7 @@ impl Year {
         let addresses = addresses.map(|address| Command::ReleaseAddress(project, address.id));
         let snapshots = snapshot::of_project(state, project);
         let snapshots = snapshots.map(|snapshot| Command::DeleteSnapshot(project, snapshot.id));
-        let images = nube_state::image::of_project(state, project);
+        let images = nube_state::storage::image::of_project(state, project);
         let images = images
             .filter(|image| image.spec.clones_of.is_none() && image.id != base_image(project));
         let images = images.map(|image| Command::DeleteImage(project, image.id));

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{send, short};
-use crate::people::Site;
+use crate::identity::people::Site;
 
 /// A valid request for each mutation, in dependency order. `$x-` is the last id with that prefix in
 /// a response, and [`placeholders`] and [`follow_up`] have the other `$` words. A mutation without

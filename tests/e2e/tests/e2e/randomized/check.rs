@@ -266,12 +266,13 @@ pub fn everything(world: &mut World) -> Result<()> {
     for Guest { id, disk, .. } in &world.model.guests {
         until(&format!("{id} is billed exactly while it executes"), || {
             let is_billed =
-                crate::accounting::run_ends(|command| world.json(command), id)?.contains(&0);
+                crate::billing::accounting::run_ends(|command| world.json(command), id)?
+                    .contains(&0);
             // A sleeping container keeps its processes.
             let is_frozen =
                 !disk.is_vm && world.json(&format!("show {id}"))?["sleep"]["asleep"] == true;
             ensure!(
-                is_billed == (crate::accounting::executes(id) && !is_frozen),
+                is_billed == (crate::billing::accounting::executes(id) && !is_frozen),
                 "billed: {is_billed}"
             );
             Ok(())

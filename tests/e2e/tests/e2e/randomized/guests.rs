@@ -6,7 +6,7 @@ use rand::Rng;
 
 use super::model::{Disk, Guest, KEYS, SUBNETS};
 use super::world::{Played, World, or_skip};
-use crate::accounting::{SLOW_BUTTON, stop_is_billed};
+use crate::billing::accounting::{SLOW_BUTTON, stop_is_billed};
 
 fn shared_image(is_vm: bool) -> &'static str {
     match is_vm {

@@ -112,7 +112,7 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
         world.admin(&format!("access-key confirm {key}"))?;
     }
     ensure!(
-        crate::accounting::executes(&id),
+        crate::billing::accounting::executes(&id),
         "the restore has ended {id}"
     );
     world.admin(&format!("cluster discard {node} {id} --yes"))?;

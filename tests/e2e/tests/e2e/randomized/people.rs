@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::check::{until, values};
 use super::world::World;
-use crate::site::mailbox::Mailbox;
+use crate::site::site::mailbox::Mailbox;
 
 /// A controller allows ten attempts at this person's password, and then one per minute.
 const EMAIL: &str = "ada@example.com";

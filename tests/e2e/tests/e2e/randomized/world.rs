@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::flows::Flows;
 use super::model::{Guest, KEYS, Model};
 use super::people::Person;
-use crate::site::mailbox::Mailbox;
+use crate::site::site::mailbox::Mailbox;
 
 /// The result of an action, which is `None` if the model has nothing that the action applies to.
 pub type Played = Option<()>;

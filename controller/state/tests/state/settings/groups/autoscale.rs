@@ -1,6 +1,6 @@
 //! Following a CPU target of 50%, with a cooldown of 120 s.
 
-use nube_state::scaling_group::autoscale::{Load, Window};
+use nube_state::compute::scaling_group::autoscale::{Load, Window};
 
 use super::{hosts, serving};
 use crate::fixture::at_ms;

@@ -1,9 +1,10 @@
 //! Members that move to another host.
 
+use nube_state::cluster::operation::moves::Task;
+use nube_state::cluster::version;
 use nube_state::command::MoveInstance;
-use nube_state::operation::moves::Task;
-use nube_state::volume::Backend;
-use nube_state::{load_balancer, version};
+use nube_state::network::load_balancer;
+use nube_state::storage::volume::Backend;
 
 use super::*;
 use crate::fixture::storage::{MOVE, finished};

@@ -1,8 +1,10 @@
 //! What the owner of a scaling group may and may not do.
 
+use nube_state::cluster::version;
 use nube_state::command::CreateScalingGroup;
-use nube_state::instance::sleep::Request;
-use nube_state::{Command, InstanceState, Node, Refusal, load_balancer, version};
+use nube_state::compute::instance::sleep::Request;
+use nube_state::network::load_balancer;
+use nube_state::{Command, InstanceState, Node, Refusal};
 use nube_types::hardware::DRIVER;
 use nube_types::{ImageId, NetworkId, SecurityGroupId, SshKeyId, SubnetId};
 

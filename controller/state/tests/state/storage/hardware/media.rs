@@ -2,8 +2,8 @@
 
 use nube_state::DiskFormat;
 use nube_state::change_log::Scope;
-use nube_state::instance::media::Change::{Boot, Eject, Insert, Rescue, Unrescue};
-use nube_state::instance::media::{Change, ChangeMedia};
+use nube_state::compute::instance::media::Change::{Boot, Eject, Insert, Rescue, Unrescue};
+use nube_state::compute::instance::media::{Change, ChangeMedia};
 use nube_types::hardware::Os;
 
 use super::*;

@@ -1,0 +1,7 @@
+//! The commands for usage, prices, budgets and invoices.
+
+pub(crate) mod bill;
+pub(crate) mod budget;
+pub(crate) mod customer;
+pub(crate) mod invoice;
+pub(crate) mod price;

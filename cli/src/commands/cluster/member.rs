@@ -1,0 +1,97 @@
+//! Membership commands: `cluster add|remove|promote` and `node add`.
+
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{shell_word, time};
+use nube_proto::rpc;
+use nube_proto::v1::{
+    ChangeMemberRequest, CreateJoinTokenRequest, CreateJoinTokenResponse, JoinRole, NodeCeiling,
+};
+
+use crate::commands::App;
+
+/// Creates a join token and prints the command that uses it.
+pub async fn add(
+    app: &App,
+    client: &Client,
+    role: JoinRole,
+    name: &str,
+    ceiling: Option<NodeCeiling>,
+) -> Result<()> {
+    let token = token(client, role, name, ceiling).await?;
+    app.output.message(&token, |_| view(&token, role))
+}
+
+pub async fn token(
+    client: &Client,
+    role: JoinRole,
+    name: &str,
+    ceiling: Option<NodeCeiling>,
+) -> Result<CreateJoinTokenResponse> {
+    let request = CreateJoinTokenRequest {
+        request_id: client.request_id(),
+        role: role.into(),
+        name: name.to_owned(),
+        ceiling,
+    };
+    client.call("make a join token", request).await
+}
+
+fn view(token: &CreateJoinTokenResponse, role: JoinRole) -> String {
+    let (what, flag) = match role {
+        JoinRole::Controller => ("controller", " --as-controller"),
+        _ => ("host", ""),
+    };
+    let flags = |controller: &String| format!(" --controller {}", shell_word(controller));
+    let controllers: String = token.controllers.iter().map(flags).collect();
+    let until = time(token.expires_at_ms);
+    let text = shell_word(&token.token);
+    // Pass the token through the shell's builtin echo: any local user can read a process's
+    // arguments.
+    format!(
+        "Install the package on the new {what}, and run this there as root before {until}:\n\
+         echo {text} | cloudctl join{flag}{controllers} --token -\n"
+    )
+}
+
+fn change(client: &Client, member_id: u64) -> ChangeMemberRequest {
+    ChangeMemberRequest {
+        request_id: client.request_id(),
+        member_id,
+    }
+}
+
+pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
+    let request = change(client, member);
+    let done = client
+        .call("remove member", rpc::RemoveMember(request))
+        .await?;
+    let render = |_| format!("member {member} is removed; its directory may be deleted\n");
+    app.output.message(&done, render)
+}
+
+pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {
+    let request = change(client, member);
+    let done = client
+        .call("promote member", rpc::PromoteMember(request))
+        .await?;
+    app.output
+        .message(&done, |_| format!("member {member} votes\n"))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_join_command_can_be_pasted() {
+        let token = CreateJoinTokenResponse {
+            token: format!("nubejoin1.{}.c2VjcmV0", "ab".repeat(32)),
+            expires_at_ms: 1_790_000_000_000,
+            controllers: vec!["10.0.0.1:7000".into(), "10.0.0.2:7000".into()],
+        };
+        let text = view(&token, JoinRole::Controller);
+        crate::golden::check("cluster_add", &text);
+        crate::golden::check("node_add", &view(&token, JoinRole::Agent));
+    }
+}

@@ -1,0 +1,289 @@
+//! `cluster restore`: creates a trial cluster from a backup. `cloud-controller` reads the backup
+//! and writes the files; this module handles the cluster's record, sizes and processes.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use nube_client::Client;
+use nube_client::error::{Context, Error, Result};
+use nube_client::wait::Waiter;
+use nube_present::text::escape;
+use nube_proto::v1::{DifferenceKind, ListDifferencesResponse};
+use serde::{Deserialize, Serialize};
+
+use super::layout::{self, LocalCluster, binary};
+use super::process::Process;
+use super::{add_cluster_arguments, check_sizes, new_cluster, output};
+use crate::commands::App;
+use crate::commands::cluster::cluster::args::Restore;
+use crate::commands::cluster::cluster::differences;
+use crate::output::progress::{Progress, Track};
+use crate::output::table::{Fields, lines};
+
+/// Staging directory of `cloud-controller restore`.
+const STAGING: &str = "restoring";
+/// Exists from a restore until `up` has reported how the hosts differ from the backup.
+const UNREPORTED: &str = "restored";
+/// The restored state shows hosts as ready before their agents have connected.
+const HOSTS_WAIT: Duration = Duration::from_secs(20);
+
+/// What `cloud-controller backup-show` prints.
+#[derive(Debug, Deserialize)]
+struct BackupSummary {
+    cluster_id: String,
+    index: u64,
+    state_hash: String,
+    nodes: Vec<String>,
+}
+
+/// What `cloud-controller restore` prints.
+#[derive(Debug, Deserialize)]
+struct Restored {
+    cluster_id: String,
+    index: u64,
+    state_hash: String,
+    aside: Option<PathBuf>,
+    sleeping_keys: Vec<SuspendedKey>,
+    #[serde(default)]
+    billing_note: String,
+}
+
+/// An access key from the backup. It is suspended, because it may have been deleted since.
+#[derive(Debug, Deserialize, Serialize)]
+struct SuspendedKey {
+    id: String,
+    principal: String,
+    project: Option<String>,
+    role: String,
+}
+
+/// `access-key list` shows the rest.
+const KEYS_SHOWN_MAX: usize = 20;
+
+fn keys_text(keys: &[SuspendedKey]) -> String {
+    if keys.is_empty() {
+        return String::new();
+    }
+    let mut text =
+        "These access keys are suspended until you confirm them (cloudctl access-key confirm \
+                    KEY):\n"
+            .to_owned();
+    for key in keys.iter().take(KEYS_SHOWN_MAX) {
+        let place = key.project.as_deref().unwrap_or("the cluster");
+        let line = format!("  {} {}, {} of {place}", key.id, key.principal, key.role);
+        text += &(escape(&line) + "\n");
+    }
+    if let more @ 1.. = keys.len().saturating_sub(KEYS_SHOWN_MAX) {
+        text += &format!("  and {more} more: cloudctl access-key list\n");
+    }
+    text
+}
+
+/// Rejects an interrupted restore, which `up` would mistake for a new cluster.
+pub fn refuse_unfinished(dir: &Path) -> Result<()> {
+    if !dir.join(STAGING).exists() {
+        return Ok(());
+    }
+    let text = format!("a restore into `{}` did not finish", dir.display());
+    Err(Error::failed(text).hint("repeat `cloudctl cluster restore … --replace`"))
+}
+
+pub async fn run(app: &App, args: Restore) -> Result<()> {
+    layout::keep_private();
+    let dir = app.cloud_dir()?;
+    let program = binary("cloud-controller")?;
+    let progress = Progress::new();
+    let track = progress.track("restore");
+    track.doing("reading the backup");
+    // Verify the backup before changing anything.
+    let mut show = Command::new(&program);
+    let backup = output(
+        show.arg("backup-show").arg(&args.file),
+        "reading the backup",
+    )?;
+    let backup: BackupSummary =
+        serde_json::from_slice(&backup).context("the backup's description")?;
+    track.done(&format!(
+        "backup of {} at {}",
+        backup.cluster_id, backup.index
+    ));
+    let cluster = cluster(&dir, &args, &backup)?;
+    if args.replace {
+        stop(&dir, &cluster, &track).await?;
+    }
+    // Write the record first, so that `down --purge` finds everything created after it.
+    cluster.write(&dir)?;
+    let mut command = Command::new(&program);
+    command.arg("restore").arg("--backup").arg(&args.file);
+    command.arg("--cluster-secret").arg(&args.secret);
+    if args.replace {
+        command.arg("--replace");
+    }
+    add_cluster_arguments(&mut command, &dir, &cluster, &args.sizes);
+    let answer = output(&mut command, "making the new cluster")?;
+    let restored: Restored = serde_json::from_slice(&answer).context("the restore's answer")?;
+    if restored.state_hash != backup.state_hash {
+        let text = "the restored state has another hash than the backup: do not start it";
+        return Err(Error::failed(text));
+    }
+    std::fs::write(dir.join(UNREPORTED), "").context("noting the restore")?;
+    drop(track);
+    print_result(app, &dir, &cluster, &backup, &restored)
+}
+
+/// How the hosts differ from the backup, at the first start after a restore.
+pub async fn differences(
+    client: &Client,
+    dir: &Path,
+    cluster: &LocalCluster,
+) -> Result<Option<ListDifferencesResponse>> {
+    if !dir.join(UNREPORTED).exists() {
+        return Ok(None);
+    }
+    let mut waiter = Waiter::new(HOSTS_WAIT);
+    let local_nodes = cluster.node_names();
+    loop {
+        let response = differences::list(client).await?;
+        let mut reported = response.differences.iter();
+        let is_early = reported.any(|difference| {
+            difference.kind() == DifferenceKind::SilentHost
+                && local_nodes.contains(&difference.node_name)
+        });
+        if !is_early || !waiter.again().await {
+            std::fs::remove_file(dir.join(UNREPORTED)).context("noting the report")?;
+            return Ok(Some(response));
+        }
+    }
+}
+
+/// The directory's existing record, or a new one sized for the backup's nodes.
+fn cluster(dir: &Path, args: &Restore, backup: &BackupSummary) -> Result<LocalCluster> {
+    match (LocalCluster::read(dir)?, args.replace) {
+        (Some(cluster), true) => check_sizes(&cluster, &args.sizes),
+        (Some(_), false) => Err(Error::failed(format!(
+            "`{}` already holds a cluster",
+            dir.display()
+        ))
+        .hint("--dir names another directory; --replace moves this cluster's controllers aside")),
+        (None, true) => Err(Error::failed(format!(
+            "`{}` holds no cluster created by `up`",
+            dir.display()
+        ))
+        .hint("leave --replace out to make one there")),
+        (None, false) => {
+            let mut cluster = new_cluster(&args.sizes)?;
+            if args.sizes.nodes.is_none() {
+                cluster.nodes = highest_node_number(&backup.nodes).max(1);
+            }
+            Ok(cluster)
+        }
+    }
+}
+
+/// Highest N among the names `node-N`, which are the nodes that `up` can start.
+fn highest_node_number(nodes: &[String]) -> u32 {
+    let number = |name: &String| name.strip_prefix("node-")?.parse::<u32>().ok();
+    nodes
+        .iter()
+        .filter_map(number)
+        .filter(|number| (1..=layout::NODES_MAX).contains(number))
+        .max()
+        .unwrap_or_default()
+}
+
+/// Stops the agents, then the controllers. Instances keep running.
+async fn stop(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
+    let names = cluster
+        .node_names()
+        .into_iter()
+        .chain(cluster.controller_names(dir));
+    for name in names {
+        let process = Process::in_directory(&dir.join(&name));
+        if process.is_running() {
+            track.doing(&format!("waiting for {name}"));
+            process.terminate();
+            process.ended().await?;
+            track.done(&format!("{name} stopped"));
+        }
+    }
+    Ok(())
+}
+
+fn print_result(
+    app: &App,
+    dir: &Path,
+    cluster: &LocalCluster,
+    backup: &BackupSummary,
+    restored: &Restored,
+) -> Result<()> {
+    let foreign: Vec<&str> = {
+        let local = cluster.node_names();
+        let others = backup.nodes.iter().filter(|name| !local.contains(name));
+        others.map(String::as_str).collect()
+    };
+    let answer = serde_json::json!({
+        "cluster_id": restored.cluster_id,
+        "index": restored.index,
+        "state_hash": restored.state_hash,
+        "aside": restored.aside,
+        "sleeping_keys": restored.sleeping_keys,
+        "other_nodes": foreign,
+        "billing_note": restored.billing_note,
+    });
+    let view = |_| {
+        let mut fields = Fields::new("cluster", &restored.cluster_id)
+            .with("was", &backup.cluster_id)
+            .with("index", restored.index)
+            .with("state hash", &restored.state_hash);
+        if let Some(aside) = &restored.aside {
+            fields = fields.with("put aside", aside.display());
+        }
+        fields = fields.with("hosts to join", foreign.join(", "));
+        let images = dir.join("images");
+        let missing = match images.exists() {
+            true => String::new(),
+            false => format!(
+                "Image files are not part of a backup: copy the old `images` to {}, or import \
+                 them again.\n",
+                images.display()
+            ),
+        };
+        let up = format!("Start it: cloudctl --dir {} up\n", dir.display());
+        let keys = keys_text(&restored.sleeping_keys);
+        let billing = &restored.billing_note;
+        format!("{}{missing}{keys}{billing}\n{up}", lines(fields))
+    };
+    app.output.value(&answer, view)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn names(names: &[&str]) -> Vec<String> {
+        names.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn hosts_that_up_can_start_are_counted_by_their_numbers() {
+        assert_eq!(
+            highest_node_number(&names(&["node-1", "node-3", "rack-b7"])),
+            3
+        );
+        assert_eq!(
+            highest_node_number(&names(&["rack-b7", "node-x", "node-99999"])),
+            0
+        );
+        assert_eq!(highest_node_number(&[]), 0);
+    }
+
+    #[test]
+    fn half_a_restore_is_not_taken_for_a_cloud() {
+        let dir = tempfile::tempdir().expect("a directory");
+        refuse_unfinished(dir.path()).expect("nothing there");
+        std::fs::create_dir(dir.path().join(STAGING)).expect("made");
+        let error = refuse_unfinished(dir.path()).expect_err("half");
+        assert!(error.render().contains("--replace"));
+    }
+}

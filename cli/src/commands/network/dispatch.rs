@@ -1,0 +1,48 @@
+//! The commands about networks and their routes.
+
+use clap::Subcommand;
+use nube_client::error::Result;
+
+use super::{exposed_port, nat_gateway, network, prefix_list, route, subnet, uplink};
+use crate::commands::App;
+
+#[derive(Debug, Subcommand)]
+pub enum Networks {
+    /// Manage private networks.
+    #[command(subcommand, arg_required_else_help = true)]
+    Network(network::args::Network),
+    /// Manage the address ranges of a network.
+    #[command(subcommand, arg_required_else_help = true)]
+    Subnet(network::args::Subnet),
+    /// Manage internet gateways.
+    #[command(subcommand, arg_required_else_help = true)]
+    Gateway(route::args::Gateway),
+    /// Give private subnets outbound access from one address.
+    #[command(subcommand, arg_required_else_help = true)]
+    NatGateway(nat_gateway::Verb),
+    /// Choose which subnets reach the internet.
+    #[command(subcommand, arg_required_else_help = true)]
+    RouteTable(route::args::RouteTable),
+    /// Name sets of address ranges for firewall rules.
+    #[command(subcommand, arg_required_else_help = true)]
+    PrefixList(prefix_list::Verb),
+    Expose(exposed_port::Expose),
+    Unexpose(exposed_port::Unexpose),
+    /// Connect guests to your networks.
+    #[command(subcommand, arg_required_else_help = true)]
+    Uplink(uplink::Uplink),
+}
+
+pub async fn run(app: &App, command: Networks) -> Result<()> {
+    match command {
+        Networks::Network(verb) => network::run(app, verb).await,
+        Networks::Subnet(verb) => subnet::run(app, verb).await,
+        Networks::Gateway(verb) => route::gateway(app, verb).await,
+        Networks::NatGateway(verb) => nat_gateway::run(app, verb).await,
+        Networks::PrefixList(verb) => prefix_list::run(app, verb).await,
+        Networks::Expose(args) => exposed_port::expose(app, args).await,
+        Networks::Unexpose(args) => exposed_port::unexpose(app, args).await,
+        Networks::Uplink(verb) => uplink::run(app, verb).await,
+        Networks::RouteTable(verb) => route::table(app, verb).await,
+    }
+}

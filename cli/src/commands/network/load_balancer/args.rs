@@ -1,0 +1,95 @@
+//! Arguments of `load-balancer`.
+
+use clap::{Args, Subcommand};
+
+use nube_present::resource::network::load_balancer::parse_listener;
+use nube_proto::v1::Listener;
+use nube_types::{Labels, label};
+
+use crate::args::parse_port;
+use crate::complete;
+
+/// Manage layer 4 load balancers.
+#[derive(Debug, Subcommand)]
+pub enum LoadBalancer {
+    Create(Create),
+    /// List the project's load balancers.
+    #[command(visible_alias = "ls")]
+    List(crate::args::Filter),
+    /// Show one load balancer with the state of each target and its reason.
+    Show {
+        /// Name or id.
+        #[arg(add = complete::names("load_balancer"))]
+        load_balancer: String,
+    },
+    /// Stop sending new connections to an instance. Existing connections stay open.
+    Drain(Target),
+    /// Send new connections to a drained instance again.
+    Undrain(Target),
+    /// Delete a load balancer. Its elastic address stays allocated.
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Name or id.
+        #[arg(add = complete::names("load_balancer"))]
+        load_balancer: String,
+    },
+}
+
+/// Create a load balancer.
+///
+/// It gets its own address in the network, and also listens on an elastic address if you name one.
+/// Its targets are the instances in the network that have all target labels and accept connections
+/// on the health port.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  cloudctl load-balancer create front --listener tcp:80:8080 \\
+    --target-label app=web --address www")]
+pub struct Create {
+    /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+    pub name: String,
+
+    /// PROTOCOL:PORT[:TARGET-PORT], as tcp:80:8080; repeat for several, 10 at
+    /// most.
+    #[arg(long = "listener", value_name = "LISTENER", value_parser = parse_listener)]
+    #[arg(required = true)]
+    pub listeners: Vec<Listener>,
+
+    /// Label that targets must have, such as app=web; repeat to require several.
+    #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    #[arg(required = true)]
+    pub target_labels: Vec<Labels>,
+
+    /// Name or id. Default: the network `default`.
+    #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
+    pub network: Option<String>,
+
+    /// Elastic address to listen on: name, id or the address itself. Default:
+    /// only guests of the network reach it.
+    #[arg(long, value_name = "ADDRESS", add = complete::names("address"))]
+    pub address: Option<String>,
+
+    /// TCP port that targets must accept connections on. Default: the first
+    /// listener's target port.
+    #[arg(long, value_name = "PORT", value_parser = parse_port)]
+    pub health_port: Option<u32>,
+
+    /// Time between health checks, 1 to 300. [default: 1]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=300))]
+    pub health_interval: Option<u32>,
+
+    /// Consecutive check results needed to change a target's health, 1 to 10. [default: 2]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10))]
+    pub health_threshold: Option<u32>,
+}
+
+/// One target of one load balancer.
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Name or id.
+    #[arg(add = complete::names("load_balancer"))]
+    pub load_balancer: String,
+
+    /// Name or id of the instance.
+    #[arg(add = complete::names("instance"))]
+    pub instance: String,
+}

@@ -1,0 +1,6 @@
+//! The commands for images, volumes, snapshots and disk backups.
+
+pub(crate) mod backup;
+pub(crate) mod image;
+pub(crate) mod snapshot;
+pub(crate) mod volume;

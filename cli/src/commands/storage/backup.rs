@@ -1,0 +1,220 @@
+//! The `backup` commands, for disks. `cluster::backup` is for the cluster's state.
+
+pub mod args;
+pub mod relaunch;
+#[cfg(test)]
+mod test;
+
+use std::time::Duration;
+
+use nube_client::Client;
+use nube_client::error::{Exit, Result};
+use nube_present::resource::storage::backup::volume_backups;
+use nube_present::text::escape;
+use nube_proto::rpc;
+use nube_proto::v1::{
+    Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, DeleteBackupScheduleRequest,
+    GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest, SetBackupScheduleRequest,
+};
+use nube_types::{Labels, VolumeId};
+
+use self::args::{Backup as Verb, Take};
+use super::volume::args::{Create, Limits};
+use super::{snapshot, volume};
+use crate::commands::App;
+use crate::commands::cluster::operation;
+use crate::commands::compute::instance;
+use crate::output::progress::Progress;
+
+/// The controller answers when it has read the whole backup.
+const VERIFY_MAX: Duration = Duration::from_secs(3600);
+
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    let client = app.client()?;
+    match verb {
+        Verb::Create {
+            source,
+            take,
+            all_disks,
+        } => create(app, &client, (source.into(), all_disks), take).await,
+        Verb::List { source, filter } => list(app, &client, source.into(), filter.labels()).await,
+        Verb::Show(backup) => {
+            let backup = get(&client, backup.name).await?;
+            app.output.details(&backup)
+        }
+        Verb::Verify(backup) => verify(app, &client, backup.name).await,
+        Verb::Restore {
+            backup,
+            new_volume,
+            size,
+            settings,
+        } => {
+            let args = Create {
+                name: new_volume,
+                size,
+                image: None,
+                backup: Some(backup.name),
+                settings,
+                limits: Limits::default(),
+            };
+            volume::create(app, &client, args).await
+        }
+        Verb::Delete(backup) => {
+            let mut text = format!("deleted {}\n", escape(&backup.name));
+            // A repeated request finds no backup, and the delete itself reports any other error.
+            let existing = get(&client, backup.name.clone()).await;
+            if let Some(parts) = existing
+                .ok()
+                .map(|backup| volume_backups(&backup))
+                .filter(|parts| !parts.is_empty())
+            {
+                text += &format!("the backups of its volumes stay: {}\n", escape(&parts));
+            }
+            let request = DeleteBackupRequest {
+                request_id: client.request_id(),
+                backup: backup.name,
+            };
+            let done = client.call("delete backup", request).await?;
+            app.output.message(&done, |_| text)
+        }
+        Verb::Schedule {
+            source,
+            every,
+            keep,
+            all_disks,
+        } => schedule(app, &client, (source.into(), all_disks), every, keep).await,
+        Verb::Unschedule(source) => unschedule(app, &client, source.into()).await,
+        Verb::Schedules => {
+            let request = ListBackupSchedulesRequest::default();
+            let response = client.all("list backup schedules", request).await?;
+            app.output.list(&response, &response.schedules)
+        }
+    }
+}
+
+/// Prints the backup, or its operation with `--no-wait`.
+pub async fn create(
+    app: &App,
+    client: &Client,
+    (source, all_disks): (BackupSource, bool),
+    take: Take,
+) -> Result<()> {
+    let instance = source.instance.clone();
+    let request = CreateBackupRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+        name: take.name.unwrap_or_default(),
+        all_disks,
+        ..Default::default()
+    };
+    let mut operations = [client.call("back up", request).await?];
+    if !instance.is_empty() && !all_disks {
+        volume::warn_of_left_out(client, &instance, "backup").await;
+    }
+    if take.wait.no_wait {
+        return app.output.list(&operations[0], &operations);
+    }
+    operation::follow_all(client, &mut operations, take.wait).await?;
+    let [ended] = operations;
+    let backup = get(client, ended.backup_id).await?;
+    snapshot::warn_if_crash_consistent(backup.disk_use());
+    app.output.details(&backup)
+}
+
+async fn get(client: &Client, backup: String) -> Result<Backup> {
+    let request = GetBackupRequest { backup };
+    client.call("show backup", request).await
+}
+
+async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) -> Result<()> {
+    let request = ListBackupsRequest {
+        labels,
+        ..Default::default()
+    };
+    let mut response = client.all("list backups", request).await?;
+    if source != BackupSource::default() {
+        let matches_by_name = |backup: &Backup| was_named(backup, &source);
+        let ids = match disk_ids(client, &source).await {
+            // Backups outlive their disk.
+            Err(error)
+                if error.exit() == Exit::NotFound
+                    && response.backups.iter().any(matches_by_name) =>
+            {
+                Vec::new()
+            }
+            other => other?,
+        };
+        response
+            .backups
+            .retain(|backup| matches_by_name(backup) || ids.contains(&backup.source_id));
+    }
+    response.backups.sort_by_key(|backup| backup.created_at_ms);
+    app.output.list(&response, &response.backups)
+}
+
+/// Whether `source` meant the backup's disk when the backup was made.
+fn was_named(backup: &Backup, source: &BackupSource) -> bool {
+    let named = match backup.source_id.parse::<VolumeId>() {
+        Ok(_) => &source.volume,
+        Err(_) => &source.instance,
+    };
+    *named == backup.source_id || *named == backup.source_name
+}
+
+/// The ids that `source` means now. An instance also stands for its root volume.
+async fn disk_ids(client: &Client, source: &BackupSource) -> Result<Vec<String>> {
+    if source.instance.is_empty() {
+        return Ok(vec![volume::get(client, &source.volume).await?.id]);
+    }
+    let id = instance::get(client, &source.instance).await?.id;
+    let attached = volume::list(client, id.clone(), Labels::new()).await?;
+    let root = attached.volumes.into_iter().filter(|volume| volume.is_root);
+    Ok(root.map(|volume| volume.id).chain([id]).collect())
+}
+
+async fn verify(app: &App, client: &Client, backup: String) -> Result<()> {
+    let progress = Progress::new();
+    let track = progress.track(&backup);
+    track.doing("verifying");
+    let request = GetBackupRequest { backup };
+    let backup = client
+        .slow(VERIFY_MAX)
+        .call("verify backup", rpc::VerifyBackup(request))
+        .await?;
+    drop(track);
+    let text = format!("backup {} is intact", backup.name);
+    app.output.line(&backup, &text)
+}
+
+async fn schedule(
+    app: &App,
+    client: &Client,
+    (source, all_disks): (BackupSource, bool),
+    every_seconds: u64,
+    keep: u32,
+) -> Result<()> {
+    let instance = source.instance.clone();
+    let request = SetBackupScheduleRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+        every_seconds,
+        keep,
+        all_disks,
+    };
+    let set = client.call("schedule backups", request).await?;
+    if !instance.is_empty() && !all_disks {
+        volume::warn_of_left_out(client, &instance, "schedule").await;
+    }
+    app.output.row(&set)
+}
+
+async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<()> {
+    let disk = escape(&format!("{}{}", source.instance, source.volume));
+    let request = DeleteBackupScheduleRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+    };
+    let done = client.call("end backup schedule", request).await?;
+    let text = format!("{disk} has no backup schedule now; its backups stay\n");
+    app.output.message(&done, |_| text)
+}

@@ -1,0 +1,129 @@
+//! Arguments of `backup`.
+
+use clap::{ArgGroup, Args, Subcommand};
+use nube_present::resource::storage::backup::parse_interval;
+use nube_proto::v1::BackupSource;
+use nube_types::Mib;
+use nube_types::limits::{BACKUPS_KEPT_MAX, VOLUME_MIB};
+
+use crate::args::{Filter, size};
+use crate::commands::cluster::operation::Wait;
+use crate::commands::storage::volume::args::Settings;
+use crate::complete;
+
+#[derive(Debug, Subcommand)]
+pub enum Backup {
+    /// Back up an instance's root disk, or a volume.
+    ///
+    /// The instance keeps running. Only data that the disk's last backup lacks is uploaded.
+    /// `cloudctl launch --backup` restores an instance. For the cluster's own state, see `cloudctl
+    /// cluster backup`.
+    #[command(group = one_source(), after_help = "Examples:
+  cloudctl backup create web --all-disks
+  cloudctl backup create --volume data --name before-upgrade")]
+    Create {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        take: Take,
+        /// Also back up the instance's volumes, at the same instant.
+        #[arg(long, conflicts_with = "volume")]
+        all_disks: bool,
+    },
+    /// List backups, oldest first.
+    #[command(visible_alias = "ls")]
+    List {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        filter: Filter,
+    },
+    /// Show one backup.
+    Show(Named),
+    /// Read a whole backup from the object store, and check it.
+    Verify(Named),
+    /// Create a new volume from a backup.
+    ///
+    /// Then attach the volume, or boot from it with `launch --boot-volume`. The data is copied at
+    /// that time.
+    #[command(after_help = "Example: cloudctl backup restore before-upgrade old-data")]
+    Restore {
+        #[command(flatten)]
+        backup: Named,
+        /// Name of the new volume.
+        new_volume: String,
+        /// A bare number is GiB. Default: the size of the backup.
+        #[arg(long, value_parser = size(Mib::GIB, VOLUME_MIB))]
+        size: Option<u64>,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Delete a backup. The disk's other backups stay complete.
+    #[command(visible_alias = "rm")]
+    Delete(Named),
+    /// Back up a disk regularly, starting now.
+    ///
+    /// Replaces the disk's earlier schedule.
+    #[command(group = one_source())]
+    #[command(after_help = "Example: cloudctl backup schedule web --every 1d --keep 7")]
+    Schedule {
+        #[command(flatten)]
+        source: Source,
+        /// Time between backups, 15m to 366d.
+        #[arg(long, value_name = "TIME", value_parser = parse_interval)]
+        every: u64,
+        /// How many scheduled backups are kept, 1 to 100. Older ones are deleted.
+        #[arg(long, value_name = "N")]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(BACKUPS_KEPT_MAX)))]
+        keep: u32,
+        /// Also back up the instance's volumes, at the same instant.
+        #[arg(long, conflicts_with = "volume")]
+        all_disks: bool,
+    },
+    /// End a disk's schedule. Its backups stay.
+    #[command(group = one_source())]
+    Unschedule(Source),
+    /// List schedules.
+    Schedules,
+}
+
+#[derive(Debug, Args)]
+pub struct Named {
+    /// Name or id.
+    #[arg(value_name = "BACKUP", add = complete::names("backup"))]
+    pub name: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Source {
+    /// Name or id of an instance, for its root disk.
+    #[arg(add = complete::names("instance"))]
+    pub instance: Option<String>,
+    /// Name or id of a volume, instead of an instance.
+    #[arg(long, conflicts_with = "instance", add = complete::names("volume"))]
+    pub volume: Option<String>,
+}
+
+impl From<Source> for BackupSource {
+    fn from(source: Source) -> Self {
+        Self {
+            instance: source.instance.unwrap_or_default(),
+            volume: source.volume.unwrap_or_default(),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct Take {
+    /// Name of the backup. Default: the disk's name and the time.
+    #[arg(long)]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+fn one_source() -> ArgGroup {
+    ArgGroup::new("disk")
+        .args(["instance", "volume"])
+        .required(true)
+}

@@ -1,0 +1,221 @@
+//! Instances: the list, and what the tabs and forms of one instance share.
+
+mod activity;
+mod change;
+mod copy;
+mod details;
+mod media;
+mod power;
+mod screen;
+mod sleep;
+
+use nube_client::error::Result;
+use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
+use nube_present::resource::compute::instance::{state, word};
+use nube_proto::v1::{
+    DesiredState, GetInstanceRequest, Instance, InstanceKind, InstanceState, ListInstancesRequest,
+};
+
+use super::launch;
+use crate::action::Done;
+use crate::route::Route;
+use crate::sitemap::Menu;
+use crate::values::segment;
+use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
+use crate::visit::{Role, Visit};
+
+const PROTECTED: &str = "It is protected; edit it first";
+const STATES: [InstanceState; 8] = [
+    InstanceState::Running,
+    InstanceState::Stopped,
+    InstanceState::Failed,
+    InstanceState::Pending,
+    InstanceState::Starting,
+    InstanceState::Stopping,
+    InstanceState::Deleting,
+    InstanceState::Deleted,
+];
+
+pub fn routes() -> Vec<Route> {
+    use power::{form, submit};
+    let routes = vec![
+        Route::page("/instances", list).menu(Menu::Compute, 10, "Instances"),
+        Route::page("/instances/{id}", details::show).shows("instance"),
+        Route::page("/instances/{id}/usage", activity::usage),
+        Route::page("/instances/{id}/timeline", activity::timeline),
+        Route::page("/instances/{id}/log", activity::log),
+        Route::page("/instances/{id}/terminal", activity::terminal),
+        Route::variant("/instances/{id}/start", Start, (form, submit)),
+        Route::variant("/instances/{id}/stop", Stop, (form, submit)),
+        Route::variant("/instances/{id}/reboot", Reboot, (form, submit)),
+        Route::variant("/instances/{id}/delete", Delete, (form, submit)),
+        Route::action(
+            "/instances/{id}/resize",
+            change::resize_form,
+            change::resize,
+        ),
+        Route::action(
+            "/instances/{id}/rebuild",
+            change::rebuild_form,
+            change::rebuild,
+        ),
+        Route::action("/instances/{id}/edit", change::edit_form, change::edit),
+        Route::action("/instances/{id}/keys", change::attach_form, change::attach),
+        Route::action(
+            "/instances/{id}/keys/{key}/remove",
+            change::detach_form,
+            change::detach,
+        ),
+        Route::action("/instances/{id}/clone", copy::clone_form, copy::clone),
+        Route::action(
+            "/instances/{id}/snapshot",
+            copy::snapshot_form,
+            copy::snapshot,
+        ),
+        Route::action("/instances/{id}/move", copy::move_form, copy::begin_move),
+        Route::action(
+            "/instances/{id}/move/{operation}/cancel",
+            copy::cancel_form,
+            copy::cancel,
+        ),
+    ];
+    [routes, media::routes(), screen::routes(), sleep::routes()]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+pub fn is_container(instance: &Instance) -> bool {
+    matches!(
+        instance.kind(),
+        InstanceKind::Container | InstanceKind::Application
+    )
+}
+
+/// Redirects to the instance's page, with a notice that ends in the instance's name.
+pub fn done(instance: &Instance, notice: &str) -> Done {
+    Done::go(path(instance, ""), format!("{notice} `{}`.", instance.name))
+}
+
+fn path(instance: &Instance, rest: &str) -> String {
+    format!("/instances/{}{rest}", segment(&instance.id))
+}
+
+fn command(verb: &'static str, instance: &Instance) -> Command {
+    // Another instance may have the name of a deleted one.
+    Command::new(verb).argument(match instance.desired_state() {
+        DesiredState::Deleted => &instance.id,
+        _ => &instance.name,
+    })
+}
+
+async fn get(visit: &Visit) -> Result<Instance> {
+    let request = GetInstanceRequest {
+        instance: visit.parameter("id"),
+        with_user_data_state: false,
+        with_boot_state: false,
+        with_sleep_state: false,
+    };
+    visit.client.call("show instance", request).await
+}
+
+fn form(instance: &Instance, label: &str, command: Command) -> Form {
+    titled_form(instance, &format!("{label} instance"), label, command)
+}
+
+/// Returns a form about an instance, whose name is appended to the title.
+fn titled_form(instance: &Instance, title: &str, submit: &str, command: Command) -> Form {
+    Form::new(format!("{title} {}", instance.name), submit, command)
+        .parent(&instance.name, path(instance, ""))
+}
+
+/// Returns a button for one of the instance's forms. It is disabled once the instance is deleted.
+fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button {
+    let is_deleted = instance.desired_state() == DesiredState::Deleted;
+    let button = visit.button(Role::Member, label, path(instance, rest));
+    button.disabled_if(is_deleted, "It was deleted")
+}
+
+/// Returns the heading, buttons and tabs of an instance's pages.
+fn frame(visit: &Visit, instance: &Instance) -> Page {
+    let offer = |label, rest| action(visit, instance, label, rest);
+    let is_off = instance.desired_state() != DesiredState::Running
+        || matches!(
+            instance.state(),
+            InstanceState::Stopped | InstanceState::Failed
+        );
+    let power = match is_off {
+        true => offer("Start", "/start").primary(),
+        false => offer("Stop", "/stop"),
+    };
+    let is_running = instance.state() == InstanceState::Running;
+    let delete = offer("Delete", "/delete").disabled_if(instance.delete_protection, PROTECTED);
+    let sleep = match instance.is_asleep() {
+        true => offer("Wake", "/wake"),
+        false => offer("Sleep", "/sleep").disabled_if(!is_running, "It is not running"),
+    };
+    let page = Page::new(&instance.name)
+        .parent("Instances", "/instances")
+        .status(Value::from_view(state(instance)))
+        .button(power)
+        .button(sleep)
+        .button(offer("Reboot", "/reboot").disabled_if(!is_running, "It is not running"))
+        .button(delete.danger())
+        .tab("Details", path(instance, ""))
+        .tab("Usage", path(instance, "/usage"))
+        .tab("Timeline", path(instance, "/timeline"))
+        .tab("Log", path(instance, "/log"))
+        .tab("Terminal", path(instance, "/terminal"))
+        .watch(&["instance"]);
+    match is_container(instance) {
+        true => page,
+        false => page.tab("Screen", path(instance, "/screen")),
+    }
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let wanted = STATES
+        .into_iter()
+        .find(|state| word(*state) == visit.values.get("state"));
+    let include_deleted = wanted == Some(InstanceState::Deleted);
+    let request = ListInstancesRequest {
+        search: visit.get("search"),
+        state: wanted.unwrap_or_default().into(),
+        include_deleted,
+        ..Default::default()
+    };
+    let is_filtered = wanted.is_some() || !request.search.is_empty() || visit.is_checked("page");
+    let mut list = visit.list("list instances", request).await?;
+    list.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    let launch = launch::button(&visit, "Launch an instance", "").primary();
+    let empty = match is_filtered {
+        true => {
+            let show_all = Button::new("Show all instances", "/instances");
+            Part::empty(
+                "No instance matches",
+                "Change the search or the state.",
+                Some(show_all),
+            )
+        }
+        false => {
+            let next = "Launch a VM or a container. You see its price before it starts.";
+            Part::empty("No instances yet", next, Some(launch.clone()))
+        }
+    };
+    let mut card = Card::untitled();
+    if is_filtered || !list.instances.is_empty() {
+        let search = Field::text("search", "Search").example("Name, id or address");
+        let states = Field::select("state", "State", [Choice::new("", "any")])
+            .choices(STATES.map(|state| Choice::plain(word(state))));
+        card = card.with(Part::filter(&visit, [search, states]));
+    }
+    let table = Table::from_views("Instances", &list.instances)
+        .paged(&visit, &list.next_page_token)
+        .or(empty);
+    Ok(Page::new("Instances")
+        .summary("The VMs and containers of this project.")
+        .button(launch)
+        .card(card.with(table))
+        .command(Command::new("list").switch("--all", include_deleted))
+        .watch(&["instance"]))
+}

@@ -1,0 +1,318 @@
+//! The launch form. Its price and quota come from a preview of the request as it is typed.
+
+pub mod size;
+
+use nube_client::error::{Error, Result};
+use nube_client::instance::LAUNCH_ATTEMPT_MAX;
+use nube_present::budget::runway;
+use nube_present::expiry::Expiry;
+use nube_present::text::{amount, money, plural};
+use nube_proto::rpc;
+use nube_proto::v1::{
+    GetPricesRequest, HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview,
+    ListNetworksRequest, ListSecurityGroupsRequest, PriceBook,
+};
+use nube_types::Mib;
+use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
+
+use super::instance;
+use crate::action::Done;
+use crate::pages::identity::ssh_key;
+use crate::pages::label;
+use crate::pages::network::security_group;
+use crate::pages::storage::image;
+use crate::route::Route;
+use crate::values::with_query;
+use crate::view::{Button, Choice, Command, Control, Field, Form, Part, Tone, Value};
+use crate::visit::{Role, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![Route::action("/instances/launch", form, launch)]
+}
+
+/// Returns a button for the launch form. `image` is a name or id to preselect, or empty.
+pub fn button(visit: &Visit, label: &str, image: &str) -> Button {
+    visit.button(
+        Role::Member,
+        label,
+        with_query("/instances/launch", [("image", image)]),
+    )
+}
+
+pub fn hourly(nanos: i64, currency: &str) -> String {
+    format!("{} {currency} per hour", money(nanos, 4))
+}
+
+pub async fn prices(visit: &Visit) -> Result<PriceBook> {
+    visit.client.call("show prices", GetPricesRequest {}).await
+}
+
+pub fn count_field() -> Field {
+    Field::new(Control::Number, "count", "Number of instances")
+        .example(1)
+        .help("Several are named `NAME-1`, `NAME-2` and so on. All are created, or none.")
+        .flag("--count")
+        .advanced()
+}
+
+pub fn count(visit: &Visit) -> Result<u32> {
+    let count = visit.number::<std::num::NonZeroU32>("count")?;
+    Ok(count.map_or(1, u32::from))
+}
+
+pub fn disk_field() -> Field {
+    Field::text("disk_mib", "Disk size").flag("--disk")
+}
+
+pub fn sleep_field() -> Field {
+    Field::text("sleep_after", "Sleep when idle for")
+        .example("never")
+        .help("Such as 15m. A connection wakes it, and you pay for the seconds awake.")
+        .flag("--sleep-after")
+}
+
+pub fn protection_field() -> Field {
+    Field::checkbox("delete_protection", "Protect it")
+        .help("A protected instance cannot be deleted, rebuilt or restored.")
+        .flag("--protect")
+}
+
+pub fn expiry_field() -> Field {
+    Field::text("expires", "Delete it automatically")
+        .help("A duration such as `8h` or `7d`, a time such as `2027-01-31T18:00Z`, or `never`.")
+        .flag("--expires")
+}
+
+/// Redirects to the instance's page if there is one instance, and otherwise to the list.
+pub fn launched(instances: &[Instance]) -> Done {
+    match instances {
+        [only] => instance::done(only, "Launched"),
+        several => Done::go(
+            "/instances",
+            format!("Launched {}.", plural(several.len(), "instance")),
+        ),
+    }
+}
+
+fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
+    let expiry = visit.parse("expires", Expiry::parse)?.unwrap_or_default();
+    let on_host_failure = match visit.values.get("on_host_failure") {
+        "replace" => HostFailurePolicy::Replace,
+        _ => HostFailurePolicy::Keep,
+    };
+    let volume = visit.parse("new_volume", |text| Mib::parse(text, Mib::GIB))?;
+    let user_data = match visit.get("user_data") {
+        text if text.is_empty() => text,
+        text => text + "\n",
+    };
+    Ok(LaunchInstancesRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        image: visit.get("image"),
+        instance_type: visit.get("instance_type"),
+        ssh_keys: visit.all("ssh_keys"),
+        count: count(visit)?,
+        disk_mib: visit.size_mib("disk_mib")?,
+        new_volumes: Vec::from_iter(volume.map(|size| nube_proto::v1::NewVolume {
+            size_mib: size.0,
+            delete_with_instance: true,
+            ..Default::default()
+        })),
+        network: visit.get("network"),
+        security_groups: visit.all("security_groups"),
+        zone: visit.get("zone"),
+        user_data: user_data.into(),
+        labels: label::parse(visit)?,
+        on_host_failure: on_host_failure.into(),
+        delete_protection: visit.is_checked("delete_protection"),
+        expires_at_ms: expiry.at_ms,
+        sleep_policy: visit
+            .parse("sleep_after", nube_present::sleep::parse_after)?
+            .map(|seconds| nube_proto::v1::SleepPolicy {
+                after_seconds: Some(seconds),
+                ..Default::default()
+            }),
+        expires_in_seconds: expiry.in_seconds,
+        ..Default::default()
+    })
+}
+
+async fn launch(visit: Visit) -> Result<Done> {
+    let response = visit
+        .client
+        .slow(LAUNCH_ATTEMPT_MAX)
+        .call("launch", request(&visit)?)
+        .await?;
+    Ok(launched(&response.instances))
+}
+
+/// Previews the form's launch. If that fails, as for a field that is not valid yet, it previews
+/// only the sizes, and reports the error as the refusal.
+async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
+    let call_preview = |request: Result<LaunchInstancesRequest>| async move {
+        let request = LaunchInstancesRequest {
+            image: image.to_owned(),
+            ..request?
+        };
+        visit
+            .client
+            .call("launch", rpc::PreviewLaunch(request))
+            .await
+    };
+    let error: Error = match call_preview(request(visit)).await {
+        Ok(preview) => return preview,
+        Err(error) => error,
+    };
+    let sizes = LaunchInstancesRequest {
+        instance_type: visit.get("instance_type"),
+        count: count(visit).unwrap_or(1),
+        disk_mib: visit.size_mib("disk_mib").unwrap_or(0),
+        ..Default::default()
+    };
+    LaunchPreview {
+        refusal: error.lines().collect::<Vec<_>>().join("; "),
+        ..call_preview(Ok(sizes)).await.unwrap_or_default()
+    }
+}
+
+fn summary(preview: &LaunchPreview) -> Vec<Part> {
+    let mut parts = Vec::new();
+    if !preview.refusal.is_empty() {
+        parts.push(Part::note(Tone::Warning, &preview.refusal));
+    }
+    if !preview.instance_type.is_empty() {
+        let currency = &preview.currency;
+        let hour = Value::from(hourly(preview.price_nanos_per_hour, currency));
+        let month = format!(
+            "{} {currency} per month (730 h)",
+            amount(preview.price_nanos_per_month)
+        );
+        let funds = preview.runway.as_ref().map(runway).unwrap_or_default();
+        parts.push(Part::facts([
+            ("Type", Value::from(&preview.instance_type)),
+            ("Price while running", hour.detail(month)),
+            (
+                "Price while stopped",
+                hourly(preview.always_nanos_per_hour, currency).into(),
+            ),
+            ("Funds", funds.into()),
+        ]));
+        let meters: Vec<_> = preview.quota.iter().filter_map(size::meter).collect();
+        if !meters.is_empty() {
+            parts.extend([Part::text("After the launch:"), Part::Meters(meters)]);
+        }
+    }
+    parts
+}
+
+async fn form(visit: Visit) -> Result<Form> {
+    let file = if visit.get("user_data").is_empty() {
+        ""
+    } else {
+        "FILE"
+    };
+    let command = Command::new("launch").option("--user-data", file);
+    let mut form =
+        Form::new("Launch an instance", "Launch", command).parent("Instances", "/instances");
+    // `images` is narrowed down to the versions of the chosen image, which decide the types.
+    let mut images = image::launchable(&visit).await?;
+    let mut image = Field::select("image", "Image", image::choices(&images))
+        .required()
+        .argument();
+    let chosen = image.clone().filled(&visit).value().to_owned();
+    if chosen.is_empty() {
+        form = form.note(image::none());
+    } else if images.iter().all(|candidate| candidate.name != chosen) {
+        // The choice came from a link, which names one version or the image of a snapshot.
+        let named = image::get(&visit, &chosen).await.ok();
+        let title = named.as_ref().map_or_else(|| chosen.clone(), image::title);
+        image = image.choices([Choice::new(&chosen, title)]);
+        images = named.into_iter().collect();
+    } else {
+        images.retain(|candidate| candidate.name == chosen);
+    }
+    let preview = match chosen.as_str() {
+        "" => LaunchPreview::default(),
+        chosen => preview(&visit, chosen).await,
+    };
+    let size =
+        size::field_for_launch(&visit, &images, &preview.quota, count(&visit).unwrap_or(1)).await?;
+    let name = Field::text("name", "Name")
+        .example("web")
+        .help("Also the guest's host name. Empty for a generated one.")
+        .flag("--name");
+    form = form.field(name).field(image).field(size);
+    form = match keys_field(&visit).await? {
+        Some(keys) => form.field(keys),
+        None => form.note(ssh_key::offer(
+            "Without one, you log in through the terminal only.",
+        )),
+    };
+    let advanced = advanced_fields(&visit)
+        .await?
+        .into_iter()
+        .map(Field::advanced);
+    let form = advanced.fold(form, Form::field);
+    Ok(summary(&preview).into_iter().fold(form, Form::preview))
+}
+
+/// Returns the choice of SSH keys, or `None` if the project has no key. All keys start checked,
+/// unless there are more than an instance may have.
+async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
+    let keys = ssh_key::all(visit).await?;
+    let field = Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
+        .choices(keys.iter().map(ssh_key::choice))
+        .flag("--ssh-key");
+    Ok(match keys.as_slice() {
+        [] => None,
+        [only] => Some(
+            field
+                .initially(&only.name)
+                .help("A project's only key is always installed."),
+        ),
+        many if many.len() > SSH_KEYS_PER_INSTANCE_MAX => Some(field),
+        few => Some(
+            few.iter()
+                .map(|key| &key.name)
+                .fold(field, Field::initially),
+        ),
+    })
+}
+
+async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
+    let request = ListNetworksRequest::default();
+    let networks = visit.client.all("list networks", request).await?;
+    let networks = networks
+        .networks
+        .iter()
+        .filter(|network| network.name != "default");
+    let request = ListSecurityGroupsRequest::default();
+    let groups = visit.client.all("list security groups", request).await?;
+    let policies = [
+        Choice::new("", "Wait for the host, and keep the disk"),
+        Choice::new("replace", "Start on another host, with a new disk"),
+    ];
+    Ok(vec![
+        count_field(),
+        disk_field().help("Such as `20G`. Empty for the size of the type."),
+        Field::select("network", "Network", [Choice::new("", "default")])
+            .choices(networks.map(|network| Choice::plain(&network.name)))
+            .flag("--network"),
+        security_group::field(&groups.security_groups)
+            .help("Without a choice, the group `default` applies."),
+        Field::new(Control::FileArea, "user_data", "User-data")
+            .example("#!/bin/sh")
+            .help("A script or cloud-config that runs once as root."),
+        label::field(),
+        Field::text("zone", "Zone")
+            .help("Empty for any zone.")
+            .flag("--zone"),
+        Field::select("on_host_failure", "If its host is lost", policies).flag("--on-host-failure"),
+        protection_field(),
+        Field::text("new_volume", "Size of a further disk")
+            .help("Such as `20G`. It is deleted with the instance.")
+            .flag("--new-volume"),
+        expiry_field().example("never"),
+        sleep_field(),
+    ])
+}

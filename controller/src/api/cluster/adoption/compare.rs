@@ -1,0 +1,363 @@
+//! Compares the hosts' inventories with the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nube_proto::agent::v1::{HeldInstance, Inventory};
+use nube_proto::v1::{self, DifferenceKind};
+use nube_state::billing::account;
+use nube_state::cluster::adoption;
+use nube_state::storage::backup::Origin;
+use nube_state::storage::volume;
+use nube_state::storage::volume::Backend;
+use nube_state::{DesiredState, Image, State};
+use nube_types::limits::REASON_BYTES_MAX;
+use nube_types::{InstanceId, NodeId, VolumeId};
+
+use crate::agents::facts;
+
+/// The inventory of each host, or `None` for a host that did not answer.
+pub type Inventories = BTreeMap<NodeId, Option<Inventory>>;
+
+/// A disagreement between the state and a host. `disk` is `None` if the host gave no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Difference {
+    kind: DifferenceKind,
+    node: NodeId,
+    disk: Option<Origin>,
+}
+
+/// Returns whether the disk of the instance on the host is based on the files of `image`.
+pub fn is_image_of(image: &Image, held: &HeldInstance) -> bool {
+    let layer = image
+        .spec
+        .layer
+        .as_ref()
+        .map(|layer| hex::encode(layer.sha256));
+    hex::encode(image.spec.disk.sha256) == held.disk_sha256
+        && layer.unwrap_or_default() == held.layer_sha256
+}
+
+/// Compares one host's copy of an instance with the state. Of two copies, the one with the higher
+/// placement epoch is the newer.
+fn instance_difference(
+    state: &State,
+    (node, id): (NodeId, InstanceId),
+    held: &HeldInstance,
+) -> Option<DifferenceKind> {
+    let Some(instance) = state.instances.get(&id) else {
+        return Some(DifferenceKind::Unknown);
+    };
+    let is_living = instance.desired != DesiredState::Deleted;
+    if instance.node != node {
+        return Some(match is_living && held.placement_epoch > instance.epoch.0 {
+            true => DifferenceKind::Misplaced,
+            false => DifferenceKind::SpareCopy,
+        });
+    }
+    let is_current = is_living && held.placement_epoch >= instance.epoch.0;
+    let image = state.images.get(&instance.image).filter(|_| is_current)?;
+    (!is_image_of(image, held)).then_some(DifferenceKind::OtherImage)
+}
+
+/// Compares one host's copy of a volume with the state. `copies` has every host's disks.
+fn volume_difference(
+    state: &State,
+    (node, id): (NodeId, VolumeId),
+    copies: &BTreeSet<(Origin, NodeId)>,
+) -> Option<DifferenceKind> {
+    let Some(volume) = state.volumes.get(&id) else {
+        return Some(DifferenceKind::Unknown);
+    };
+    match volume.node {
+        _ if volume.backend != Backend::Local => None,
+        Some(home) if home == node => None,
+        Some(home) if copies.contains(&(Origin::Volume(id), home)) => {
+            Some(DifferenceKind::SpareCopy)
+        }
+        _ => Some(DifferenceKind::Misplaced),
+    }
+}
+
+/// The disks that the state has seen on this host.
+fn expected_disks(state: &State, node: NodeId) -> impl Iterator<Item = Origin> {
+    let instances = state.instances_on(node);
+    let instances = instances.filter(|instance| {
+        instance.applied_generation > 0 && instance.desired != DesiredState::Deleted
+    });
+    let volumes = volume::on_node(state, node);
+    let volumes = volumes.filter(|volume| volume.is_filled && volume.backend == Backend::Local);
+    let volumes = volumes.map(|volume| Origin::Volume(volume.id));
+    instances
+        .map(|instance| Origin::Instance(instance.id))
+        .chain(volumes)
+}
+
+fn instances(inventory: &Inventory) -> impl Iterator<Item = (InstanceId, &HeldInstance)> {
+    let instances = inventory.instances.iter();
+    instances.filter_map(|instance| Some((instance.instance_id.parse().ok()?, instance)))
+}
+
+fn volumes(inventory: &Inventory) -> impl Iterator<Item = VolumeId> {
+    let volumes = inventory.volumes.iter();
+    volumes.filter_map(|volume| volume.volume_id.parse().ok())
+}
+
+/// Returns the Ceph images that belong to Nube, which are named `VOLUME.WRITER`.
+pub fn ceph_images(inventory: &Inventory) -> impl Iterator<Item = (VolumeId, &str)> {
+    let names = inventory.ceph_images.iter().map(String::as_str);
+    names.filter_map(|name| {
+        let (volume, _writer) = name.split_once('.')?;
+        Some((volume.parse().ok()?, name))
+    })
+}
+
+/// Returns the Ceph images that belong to no volume, and the hosts that could not list the pool.
+/// All hosts share the pool, so an image is reported only for the first host that lists it.
+fn ceph_differences(state: &State, inventories: &Inventories) -> Vec<Difference> {
+    let deleted = state.remnants.iter().filter(|remnant| remnant.destroy);
+    let mut skipped: BTreeSet<VolumeId> = deleted.map(|remnant| remnant.volume).collect();
+    let mut differences = Vec::new();
+    for (&node, inventory) in inventories {
+        let Some(inventory) = inventory else {
+            continue;
+        };
+        if inventory.ceph_listing_failed {
+            differences.push(Difference {
+                kind: DifferenceKind::SilentHost,
+                node,
+                disk: None,
+            });
+        }
+        for (id, _) in ceph_images(inventory) {
+            if state.volumes.get(&id).is_none() && skipped.insert(id) {
+                differences.push(Difference {
+                    kind: DifferenceKind::Unknown,
+                    node,
+                    disk: Some(Origin::Volume(id)),
+                });
+            }
+        }
+    }
+    differences
+}
+
+/// Returns the Ceph volumes without an image, reported for the first host that listed the pool.
+fn missing_from_ceph(state: &State, inventories: &Inventories) -> Vec<Difference> {
+    // A host without Ceph answers as one with an empty pool does.
+    let lister = inventories.iter().find(|&(node, inventory)| {
+        let has_ceph = state
+            .nodes
+            .get(node)
+            .is_some_and(|host| Backend::Ceph.is_on(host));
+        has_ceph
+            && inventory
+                .as_ref()
+                .is_some_and(|inventory| !inventory.ceph_listing_failed)
+    });
+    let Some((&node, _)) = lister else {
+        return Vec::new();
+    };
+    let images = inventories.values().flatten().flat_map(ceph_images);
+    let listed: BTreeSet<VolumeId> = images.map(|(id, _)| id).collect();
+    let volumes = state.volumes.iter();
+    volumes
+        .filter(|volume| {
+            volume.backend == Backend::Ceph && volume.is_filled && !listed.contains(&volume.id)
+        })
+        .map(|volume| Difference {
+            kind: DifferenceKind::Missing,
+            node,
+            disk: Some(Origin::Volume(volume.id)),
+        })
+        .collect()
+}
+
+/// Returns all differences, except those of disks that are in transit between hosts.
+pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Difference> {
+    let answered = || {
+        inventories
+            .iter()
+            .filter_map(|(node, inventory)| Some((*node, inventory.as_ref()?)))
+    };
+    let mut copies = BTreeSet::new();
+    for (node, inventory) in answered() {
+        copies.extend(instances(inventory).map(|(id, _)| (Origin::Instance(id), node)));
+        copies.extend(volumes(inventory).map(|id| (Origin::Volume(id), node)));
+    }
+    let is_on_any_host = |disk| {
+        copies
+            .range((disk, NodeId(0))..=(disk, NodeId(u64::MAX)))
+            .next()
+            .is_some()
+    };
+    let silent = inventories
+        .iter()
+        .filter(|(_, inventory)| inventory.is_none());
+    let silent = silent.map(|(node, _)| Difference {
+        kind: DifferenceKind::SilentHost,
+        node: *node,
+        disk: None,
+    });
+    let mut differences: BTreeSet<Difference> =
+        silent.chain(ceph_differences(state, inventories)).collect();
+    differences.extend(missing_from_ceph(state, inventories));
+    for (node, inventory) in answered() {
+        let instances = instances(inventory).map(|(id, instance)| {
+            (
+                Origin::Instance(id),
+                instance_difference(state, (node, id), instance),
+            )
+        });
+        let volumes = volumes(inventory).map(|id| {
+            (
+                Origin::Volume(id),
+                volume_difference(state, (node, id), &copies),
+            )
+        });
+        let missing = expected_disks(state, node).filter(|disk| !is_on_any_host(*disk));
+        let missing = missing.map(|disk| (disk, Some(DifferenceKind::Missing)));
+        for (disk, kind) in instances.chain(volumes).chain(missing) {
+            if let Some(kind) = kind.filter(|_| !adoption::is_in_transit(state, node, disk)) {
+                let disk = Some(disk);
+                differences.insert(Difference { kind, node, disk });
+            }
+        }
+    }
+    differences
+}
+
+impl Difference {
+    /// Adds the names of the disk and its project, from the state or else from the host's report.
+    pub fn describe(&self, state: &State, inventories: &Inventories) -> v1::Difference {
+        let recorded = match self.disk {
+            Some(Origin::Instance(id)) => state
+                .instances
+                .get(&id)
+                .map(|instance| (&instance.name, instance.project)),
+            Some(Origin::Volume(id)) => state
+                .volumes
+                .get(&id)
+                .map(|volume| (&volume.name, volume.project)),
+            None => None,
+        };
+        let reported = || {
+            let mut on_host = instances(inventories.get(&self.node)?.as_ref()?);
+            let (_, instance) = on_host.find(|(id, _)| self.disk == Some(Origin::Instance(*id)))?;
+            let network = instance.network_id.parse().ok();
+            let network = network.and_then(|id| state.networks.get(&id));
+            let name = facts::cut(&instance.hostname, REASON_BYTES_MAX);
+            Some((name, network.map(|network| network.project)))
+        };
+        let image = || {
+            let mut images = ceph_images(inventories.get(&self.node)?.as_ref()?);
+            let (_, name) = images.find(|(id, _)| self.disk == Some(Origin::Volume(*id)))?;
+            Some((facts::cut(name, REASON_BYTES_MAX), None))
+        };
+        let recorded = recorded.map(|(name, project)| (name.to_string(), Some(project)));
+        let (name, project) = recorded
+            .or_else(reported)
+            .or_else(image)
+            .unwrap_or_default();
+        let host = state.nodes.get(&self.node);
+        v1::Difference {
+            kind: self.kind.into(),
+            node_name: host
+                .map(|host| host.facts.name.to_string())
+                .unwrap_or_default(),
+            id: self.disk.map(|disk| disk.to_string()).unwrap_or_default(),
+            name,
+            project_name: project
+                .map(|project| account::project_name(state, project))
+                .unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::Command;
+    use nube_state::command::CreateVolume;
+    use nube_types::Mib;
+    use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
+
+    use super::*;
+    use crate::fixture::{self, ClusterFixture, PROJECT};
+
+    #[test]
+    fn a_ceph_volume_is_gone_only_if_it_had_an_image_and_the_pool_was_listed() {
+        let (mut cluster, node, id) = (ClusterFixture::new(), NodeId(3), VolumeId(7));
+        let mut host = fixture::facts(node);
+        host.drivers.push(Backend::Ceph.driver().to_owned());
+        cluster.done(Command::RegisterNode(host));
+        cluster.done(Command::CreateVolume(CreateVolume {
+            id,
+            project: PROJECT,
+            name: fixture::name("data"),
+            size: Some(Mib(32)),
+            backend: Backend::Ceph,
+            image: None,
+            backup: None,
+            data_only: false,
+            iops: VOLUME_IOPS,
+            mib_per_s: VOLUME_MIB_PER_S,
+        }));
+        let pool = |ceph_images: Vec<String>, ceph_listing_failed: bool| Inventory {
+            ceph_images,
+            ceph_listing_failed,
+            ..Inventory::default()
+        };
+        let compare = |state: &State, answer: Option<Inventory>| -> Vec<_> {
+            let without_ceph = (NodeId(1), Some(Inventory::default()));
+            let held = Inventories::from([without_ceph, (node, answer)]);
+            let differences = differences(state, &held).into_iter();
+            differences
+                .map(|difference| (difference.kind, difference.node, difference.disk))
+                .collect()
+        };
+        let mut state = cluster.state;
+        assert!(compare(&state, Some(pool(vec![], false))).is_empty());
+
+        assert!(state.volumes.update(&id, |volume| volume.is_filled = true));
+        let gone = [(DifferenceKind::Missing, node, Some(Origin::Volume(id)))];
+        assert_eq!(compare(&state, Some(pool(vec![], false))), gone);
+        assert!(compare(&state, Some(pool(vec![format!("{id}.9")], false))).is_empty());
+        let silent = [(DifferenceKind::SilentHost, node, None)];
+        assert_eq!(compare(&state, Some(pool(vec![], true))), silent);
+        assert_eq!(compare(&state, None), silent);
+    }
+
+    #[test]
+    fn an_unknown_ceph_image_is_reported_once_and_so_is_a_silent_pool() {
+        let image = format!("{}.17", VolumeId(7));
+        let host = |node, name: Option<&str>| {
+            let inventory = Inventory {
+                ceph_images: name.into_iter().map(str::to_owned).collect(),
+                ceph_listing_failed: name.is_none(),
+                ..Inventory::default()
+            };
+            (NodeId(node), Some(inventory))
+        };
+        let held = Inventories::from([
+            host(1, None),
+            host(2, Some(image.as_str())),
+            host(3, Some(image.as_str())),
+            host(4, Some("other.1")),
+        ]);
+        let state = State::default();
+        let differences = differences(&state, &held).into_iter();
+        let reported: Vec<_> = differences
+            .map(|difference| {
+                (
+                    difference.kind,
+                    difference.node,
+                    difference.describe(&state, &held).name,
+                )
+            })
+            .collect();
+        let wanted = [
+            (DifferenceKind::SilentHost, NodeId(1), String::new()),
+            (DifferenceKind::Unknown, NodeId(2), image),
+        ];
+        assert_eq!(reported, wanted);
+    }
+}

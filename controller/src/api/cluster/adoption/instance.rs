@@ -1,0 +1,181 @@
+//! Builds the adoption of an instance from what its host has recorded about it.
+
+use nube_proto::agent::v1::{HeldInstance, Inventory};
+use nube_state::cluster::adoption::NewRecord;
+use nube_state::command::{AdoptInstance, LaunchInstances, LaunchOptions, NewInstance};
+use nube_state::identity::ssh_key;
+use nube_state::storage::volume;
+use nube_state::{HostFailurePolicy, HostNeeds, Image, Network, State};
+use nube_types::hardware::Hardware;
+use nube_types::limits::USER_DATA_BYTES_MAX;
+use nube_types::{InstanceId, Labels, Mib, NodeId, PlacementEpoch, ProjectId, ssh};
+use tonic::Status;
+
+use super::compare::is_image_of;
+use crate::auth::secret::{self, Secret};
+use crate::wire::{field, status};
+
+/// The MTUs that a host may report for a guest: from the minimum of IPv6 to jumbo frames.
+const MTU_RANGE: std::ops::RangeInclusive<u32> = 1280..=9000;
+
+fn refuse(id: InstanceId, reason: &str) -> Status {
+    status::precondition("CONFLICT", format!("instance `{id}` {reason}"))
+}
+
+/// Builds the command. If `name` is empty, a new record takes the instance's host name.
+pub fn command(
+    state: &State,
+    secret: &Secret,
+    (node, id, inventory): (NodeId, InstanceId, &Inventory),
+    held: &HeldInstance,
+    name: &str,
+) -> Result<AdoptInstance, Status> {
+    let recorded = state.instances.get(&id);
+    let network = held.network_id.parse().ok();
+    let network = recorded.map(|instance| instance.network).or(network);
+    let network = network.and_then(|id| state.networks.get(&id));
+    let why = "is in a network that was created after the backup; discard it";
+    let network = network.ok_or_else(|| refuse(id, why))?;
+    let recorded_image = recorded.and_then(|instance| state.images.get(&instance.image));
+    let image = image(state, network.project, recorded_image, held).ok_or_else(|| {
+        let why = "is based on an image that its project lacks; import that image again, or \
+                   rebuild or discard the instance";
+        refuse(id, why)
+    })?;
+    let is_held = |id: &_| {
+        let mut volumes = inventory.volumes.iter();
+        volumes.any(|volume| volume.volume_id.parse().ok().as_ref() == Some(id))
+    };
+    let volumes = volume::of_instance(state, id).map(|volume| volume.id);
+    let new = || {
+        let name = if name.is_empty() {
+            &held.hostname
+        } else {
+            name
+        };
+        let new = NewInstance {
+            id,
+            name: field::host_name("name", name)?,
+            node,
+            ssh_host_public_key: secret::public_text(&secret.ssh_host_key(id)),
+            explanation: None,
+        };
+        record(state, secret, (network, image), held, new)
+    };
+    Ok(AdoptInstance {
+        node,
+        id,
+        epoch: PlacementEpoch(held.placement_epoch),
+        image: image.id,
+        disk: Mib(held.disk_mib),
+        is_running: held.running,
+        volumes: volumes.filter(is_held).collect(),
+        new: recorded.is_none().then(new).transpose()?,
+    })
+}
+
+/// Finds the image whose files the instance's disk is based on. Images with equal files may differ
+/// in their settings, so the image that the state records for the instance comes first.
+fn image<'a>(
+    state: &'a State,
+    project: ProjectId,
+    recorded_image: Option<&'a Image>,
+    held: &HeldInstance,
+) -> Option<&'a Image> {
+    let others = state.images.iter().filter(|image| image.is_for(project));
+    recorded_image
+        .into_iter()
+        .chain(others)
+        .find(|image| is_image_of(image, held))
+}
+
+/// Builds the record of an instance that the state does not know.
+fn record(
+    state: &State,
+    secret: &Secret,
+    (network, image): (&Network, &Image),
+    held: &HeldInstance,
+    new: NewInstance,
+) -> Result<NewRecord, Status> {
+    let id = new.id;
+    let project = network.project;
+    if held.has_root_volume {
+        return Err(refuse(
+            id,
+            "boots from a volume; discard it, and adopt that volume",
+        ));
+    }
+    let size = size(state, image, held).map_err(|why| refuse(id, &why))?;
+    let malformed = || refuse(id, "has a malformed record on its host");
+    let reported = held.hardware.unwrap_or_default();
+    let hardware = Hardware {
+        version: reported.version,
+        devices: reported.devices().map_err(|_| malformed())?,
+    };
+    let is_valid = (1..=nube_types::hardware::VERSION_LATEST).contains(&hardware.version);
+    if !is_valid || held.user_data.len() > USER_DATA_BYTES_MAX {
+        return Err(malformed());
+    }
+    let has_key = |line: &str| {
+        held.authorized_keys
+            .iter()
+            .any(|key| ssh::marker(key) == ssh::marker(line))
+    };
+    let keys = ssh_key::of_project(state, project).filter(|key| has_key(&key.public_key));
+    let launch = LaunchInstances {
+        project,
+        instance_type: size.name.clone(),
+        image: image.id,
+        ssh_keys: keys.map(|key| key.id).collect(),
+        user_data_sealed: secret.seal(project, &held.user_data),
+        labels: Labels::new(),
+        instances: vec![new],
+        if_revision: None,
+        on_host_failure: HostFailurePolicy::Keep,
+        needs: HostNeeds::default(),
+        network: Some(network.id),
+        subnet: None,
+        address: Some(field::ipv4("address", &held.address)?.to_bits()),
+        security_groups: Vec::new(),
+        image_named: None,
+        options: Some(LaunchOptions {
+            disk: Some(Mib(held.disk_mib)),
+            public_address: Some(false),
+            devices: (!image.is_for_containers()).then_some(hardware.devices),
+            ..LaunchOptions::default()
+        }),
+        expose: None,
+        new_volumes: None,
+        sleep_policy: None,
+    };
+    Ok(NewRecord {
+        launch,
+        mtu: Some(held.mtu)
+            .filter(|mtu| *mtu != nube_types::limits::GUEST_MTU && MTU_RANGE.contains(mtu)),
+        prefix: held
+            .ipv6_address
+            .parse()
+            .ok()
+            .map(nube_types::net::PublicPrefix::containing),
+        mac: held.mac_address[..].try_into().map_err(|_| malformed())?,
+        hardware,
+    })
+}
+
+/// Returns the type with the instance's vCPUs and memory whose disk comes closest from below.
+fn size<'a>(
+    state: &'a State,
+    image: &Image,
+    held: &HeldInstance,
+) -> Result<&'a nube_state::InstanceType, String> {
+    let vcpus = held.vcpus;
+    let memory = Mib(held.memory_mib);
+    let sizes = state.instance_types.iter().filter(|size| {
+        (size.vcpus, size.memory) == (vcpus, memory)
+            && size.for_containers == image.is_for_containers()
+            && size.disk.0 <= held.disk_mib
+    });
+    sizes
+        .max_by_key(|size| size.disk)
+        .ok_or_else(|| format!("needs a type with {vcpus} vCPUs and {memory}; create one"))
+}

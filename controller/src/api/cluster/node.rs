@@ -1,0 +1,127 @@
+//! The node service.
+
+use nube_proto::v1;
+use nube_proto::v1::node_service_server::NodeService;
+use nube_state::cluster::node::overcommit::Overcommit;
+use nube_state::cluster::trust::RemoveNode;
+use nube_state::command::SetNodeLabels;
+use nube_state::{Command, State};
+use nube_types::limits::NODE_LABELS_MAX;
+use tonic::{Request, Response};
+
+use crate::api::mutate::{self, mutate};
+use crate::api::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{Reply, convert, page, status};
+
+pub struct Service {
+    pub context: SharedContext,
+}
+
+impl Service {
+    fn show(&self, state: &State, reference: &str) -> Reply<v1::Node> {
+        let node = resolve::node(state, reference)?;
+        Ok(Response::new(self.with_health(state, node)))
+    }
+
+    fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
+        let health = self.context.agents.health(node.facts.id);
+        v1::Node {
+            problems: health.problems,
+            capabilities: health.capabilities,
+            ..convert::node(state, node)
+        }
+    }
+
+    async fn set_drained(
+        &self,
+        request: Request<v1::ChangeNodeRequest>,
+        drained: bool,
+    ) -> Reply<v1::Node> {
+        let (permit, change) = mutate::take(request)?;
+        let set = |state: &State| {
+            let id = resolve::node(state, &change.node)?.facts.id;
+            Ok(Command::SetNodeDrained(id, drained))
+        };
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        self.show(&done.state, &change.node)
+    }
+}
+
+#[tonic::async_trait]
+impl NodeService for Service {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::Node> {
+        let state = self.context.read().await?;
+        self.show(&state, &request.get_ref().node)
+    }
+
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Reply<v1::ListNodesResponse> {
+        let (_, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let show = |node: &_| self.with_health(&state, node);
+        page::list(&message, &state, state.hosts(), |node| node.facts.id, show)
+    }
+
+    async fn drain_node(&self, request: Request<v1::ChangeNodeRequest>) -> Reply<v1::Node> {
+        self.set_drained(request, true).await
+    }
+
+    async fn uncordon_node(&self, request: Request<v1::ChangeNodeRequest>) -> Reply<v1::Node> {
+        self.set_drained(request, false).await
+    }
+
+    async fn set_node_overcommit(
+        &self,
+        request: Request<v1::SetNodeOvercommitRequest>,
+    ) -> Reply<v1::Node> {
+        let (permit, change) = mutate::take(request)?;
+        let percent = Overcommit {
+            vcpus: Some(change.vcpu_percent).filter(|percent| *percent != 0),
+            disk: Some(change.disk_percent).filter(|percent| *percent != 0),
+            sleeping: Some(change.sleeping_percent).filter(|percent| *percent != 0),
+        };
+        let set = |state: &State| {
+            let id = resolve::node(state, &change.node)?.facts.id;
+            Ok(Command::SetNodeOvercommit(id, percent))
+        };
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        self.show(&done.state, &change.node)
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> Reply<v1::RemoveNodeResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let remove = |state: &State| {
+            let node = resolve::node(state, &change.node)?.facts.id;
+            let force = change.force;
+            Ok(Command::RemoveNode(RemoveNode { node, force }))
+        };
+        mutate(&self.context, &change, &permit, remove).await?;
+        Ok(Response::new(v1::RemoveNodeResponse {}))
+    }
+
+    async fn set_node_labels(&self, request: Request<v1::SetNodeLabelsRequest>) -> Reply<v1::Node> {
+        let (permit, change) = mutate::take(request)?;
+        let labels = &change.labels;
+        nube_types::label::check_node(labels).map_err(|rule| status::invalid("labels", rule))?;
+        if change.remove.len() > NODE_LABELS_MAX {
+            let rule = format!("at most {NODE_LABELS_MAX} keys");
+            return Err(status::invalid("remove", rule));
+        }
+        let set = |state: &State| {
+            Ok(Command::SetNodeLabels(SetNodeLabels {
+                node: resolve::node(state, &change.node)?.facts.id,
+                set: labels.clone(),
+                remove: change.remove.clone(),
+            }))
+        };
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        self.show(&done.state, &change.node)
+    }
+}

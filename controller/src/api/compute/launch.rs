@@ -1,0 +1,489 @@
+//! Launches instances: validates the request, schedules it on a view and builds one command. If the
+//! placement is stale when it is applied, scheduling is repeated. This prevents oversubscription
+//! without blocking other launches.
+
+use nube_proto::v1;
+use nube_scheduler::{Accelerator, Decision, Driver, Isolation, Strategy};
+use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
+use nube_state::compute::instance::resize;
+use nube_state::compute::instance_type;
+use nube_state::identity::{project, ssh_key};
+use nube_state::network::{network, uplink};
+use nube_state::{
+    Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Node, Refusal,
+    State,
+};
+use nube_types::limits::{
+    DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
+};
+use nube_types::sleep::Policy;
+use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NodeId, ProjectId, SshKeyId};
+use tonic::Status;
+
+use super::update;
+use crate::api::resolve;
+use crate::placement;
+use crate::wire::{field, status};
+
+mod devices;
+mod kind;
+mod port;
+mod volumes;
+
+use crate::auth::Caller;
+use crate::auth::secret;
+use crate::context::Context;
+pub use kind::image;
+
+/// A launch request that has passed validation.
+pub struct ValidatedLaunch {
+    pub project: ProjectId,
+    /// One per instance.
+    pub names: Vec<Name>,
+    image: ImageId,
+    image_named: Option<String>,
+    pub size: InstanceType,
+    ssh_keys: Vec<SshKeyId>,
+    user_data_sealed: Vec<u8>,
+    labels: Labels,
+    placement: nube_scheduler::Request,
+    /// The only host to consider.
+    node: Option<NodeId>,
+    pub(crate) volumes: volumes::Volumes,
+    if_revision: Option<u64>,
+    on_host_failure: HostFailurePolicy,
+    cold: bool,
+    sleep_policy: Option<Policy>,
+    options: LaunchOptions,
+    port: port::Port,
+    sees_hosts: bool,
+}
+
+/// Catches up where a stale view would silently change the launch: it may lack the project's only
+/// SSH key, just imported through another controller, or choose other hosts than the preview
+/// showed.
+pub async fn catch_up(
+    context: &Context,
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<(), Status> {
+    let state = context.views.now();
+    let no_key =
+        request.ssh_keys.is_empty() && ssh_key::of_project(&state, project).next().is_none();
+    if no_key || request.if_revision > state.placement_revision {
+        context.read().await?;
+    }
+    Ok(())
+}
+
+/// Validates and schedules a launch on this state.
+pub fn command(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<Command, Status> {
+    let image = kind::image(state, caller.project, request)?;
+    let mut validated = check(context, state, caller, request, image)?;
+    check_early(state, &validated)?;
+    let mut placed = place(context, state, &validated);
+    // With `one_zone`, try to fit all instances into one zone, starting with the best host's.
+    let needs_common_zone =
+        request.one_zone && request.count > 1 && validated.placement.zone.is_none();
+    if needs_common_zone && placed.refusal.is_none() {
+        let best = placed
+            .chosen
+            .first()
+            .and_then(|(node, _)| state.nodes.get(node));
+        for zone in best
+            .map(|host| host.facts.zone.clone())
+            .into_iter()
+            .chain(super::instance_type::zones(state))
+        {
+            validated.placement.zone = Some(zone);
+            let together = place(context, state, &validated);
+            if together.refusal.is_none() {
+                placed = together;
+                break;
+            }
+        }
+        // The zone is not stored as a need, so the instances may later move to any zone.
+        validated.placement.zone = None;
+    }
+    match placed.refusal {
+        Some(refusal) => Err(refusal),
+        None => {
+            let volumes = validated.volumes.clone();
+            Ok(volumes.command(propose(context, validated, placed.chosen)))
+        }
+    }
+}
+
+/// Runs the checks of a launch from `image`, including scheduling, without building a command.
+pub fn check_all(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::LaunchInstancesRequest,
+    image: &Image,
+) -> Result<ValidatedLaunch, Status> {
+    let validated = check(context, state, caller, request, image)?;
+    check_early(state, &validated)?;
+    match place(context, state, &validated).refusal {
+        Some(refusal) => Err(refusal),
+        None => Ok(validated),
+    }
+}
+
+/// Checks that the instance type suits the image.
+pub fn check_image(state: &State, validated: &ValidatedLaunch) -> Result<(), Refusal> {
+    match state.images.get(&validated.image) {
+        None => Ok(()),
+        Some(image) => instance_type::check(state, &validated.size, image),
+    }
+}
+
+/// Reports image and quota errors ahead of a lack of capacity. `apply` checks them again.
+fn check_early(state: &State, validated: &ValidatedLaunch) -> Result<(), Status> {
+    check_image(state, validated).map_err(|refusal| status::from_refusal(&refusal))?;
+    let rows = project::quota_rows(
+        state,
+        validated.project,
+        &validated.size,
+        validated.names.len() as u64,
+    );
+    match rows.iter().find(|row| !row.fits()) {
+        Some(row) => Err(status::from_refusal(&project::exceeded(row))),
+        None => Ok(()),
+    }
+}
+
+/// Validates every field. The calling code must check access to the image.
+pub fn check(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::LaunchInstancesRequest,
+    image: &Image,
+) -> Result<ValidatedLaunch, Status> {
+    let project = caller.project;
+    let names = names(request)?;
+    let labels = field::labels("labels", &request.labels)?;
+    let user_data_sealed = user_data(context, project, &request.user_data)?;
+    let mut size = size(state, image, &request.instance_type)?;
+    let volumes = volumes::check(state, caller, request, &mut size)?;
+    let devices = devices::check(state, request, image, volumes.root)?;
+    let mut options = options(state, request, &size)?;
+    options.devices = (devices != image.devices()).then_some(devices);
+    size.disk = options.disk.unwrap_or(size.disk);
+    let mut placement = wanted_placement(request, &size, devices::driver(image, devices))?;
+    placement.disk = crate::placement::with_image(state, image.id, placement.disk);
+    placement.disk.0 += volumes.unplaced.0;
+    if let Some(project) = state.projects.get(&project) {
+        let needed = project.isolation_of_host(image);
+        let needed = needed.map_err(|refusal| status::from_refusal(&refusal))?;
+        placement.isolation = placement.isolation.max(placement::isolation(needed));
+    }
+    let on_host_failure = host_failure(request)?;
+    let mut ssh_keys = keys(state, project, &request.ssh_keys)?;
+    if request.without_default_key && request.ssh_keys.is_empty() {
+        ssh_keys.clear();
+    }
+    let node = node(state, caller, &request.node)?;
+    let port = port::check(state, project, request)?;
+    placement.zone = placement.zone.or(port.zone.as_ref().map(Name::to_string));
+    Ok(ValidatedLaunch {
+        project,
+        names,
+        image: image.id,
+        image_named: kind::reference(state, project, &request.image, image),
+        size,
+        ssh_keys,
+        user_data_sealed,
+        labels,
+        placement,
+        node,
+        volumes,
+        if_revision: (request.if_revision != 0).then_some(request.if_revision),
+        on_host_failure,
+        cold: request.cold,
+        sleep_policy: field::sleep_policy(request.sleep_policy.as_ref())?
+            .and_then(Policy::unless_default),
+        options,
+        port,
+        sees_hosts: caller.sees_hosts(),
+    })
+}
+
+/// Checks and encrypts user-data.
+pub fn user_data(context: &Context, project: ProjectId, data: &[u8]) -> Result<Vec<u8>, Status> {
+    if data.len() > USER_DATA_BYTES_MAX {
+        let rule = format!("{} bytes are more than {USER_DATA_BYTES_MAX}", data.len());
+        return Err(status::invalid("user_data", rule));
+    }
+    Ok(context.secret.seal(project, data))
+}
+
+fn options(
+    state: &State,
+    request: &v1::LaunchInstancesRequest,
+    size: &InstanceType,
+) -> Result<LaunchOptions, Status> {
+    let disk = (request.disk_mib != 0).then_some(Mib(request.disk_mib));
+    if let Some(disk) = disk.filter(|disk| !(size.disk.0..=DISK_MIB_MAX).contains(&disk.0)) {
+        let min = size.disk;
+        let max = Mib(DISK_MIB_MAX);
+        let name = &size.name;
+        let rule = format!("{disk} is not {min} to {max}; {name} with this image needs {min}");
+        return Err(status::invalid("disk_mib", rule));
+    }
+    Ok(LaunchOptions {
+        disk,
+        protected: request.delete_protection,
+        expires_at: update::expiry(state, request.expires_at_ms, request.expires_in_seconds)?,
+        public_address: request.public_address,
+        // Without a prefix it means nothing, and must not need cluster version 2.
+        without_public_ipv6: request.without_public_ipv6
+            && !nube_state::network::uplink::current(state)
+                .prefixes
+                .is_empty(),
+        devices: None,
+        behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
+    })
+}
+
+fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, Status> {
+    match named {
+        "" => Ok(None),
+        _ if !caller.is_operator() => Err(status::forbidden(
+            "node: choosing a host needs a role in the cluster; leave it out, or name a zone",
+        )),
+        _ => Ok(Some(resolve::node(state, named)?.facts.id)),
+    }
+}
+
+/// The named type, or else the image's default. The disk is enlarged if the image needs it.
+fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
+    let size = match named {
+        "" => instance_type::default_for(state, image),
+        named => state
+            .instance_types
+            .get(&field::type_or_alias(state, named)),
+    };
+    let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, named))?;
+    Ok(InstanceType {
+        disk: resize::disk_of(size, image),
+        ..size.clone()
+    })
+}
+
+fn names(request: &v1::LaunchInstancesRequest) -> Result<Vec<Name>, Status> {
+    let count = request.count.max(1);
+    if count > INSTANCES_PER_LAUNCH_MAX {
+        return Err(status::invalid(
+            "count",
+            format!("1 to {INSTANCES_PER_LAUNCH_MAX}"),
+        ));
+    }
+    let base = if request.name.is_empty() {
+        format!("vm-{:08x}", rand::random::<u32>())
+    } else {
+        field::host_name("name", &request.name)?.to_string()
+    };
+    if count == 1 {
+        return Ok(vec![field::host_name("name", &base)?]);
+    }
+    (1..=count)
+        .map(|n| field::host_name("name", &format!("{base}-{n}")))
+        .collect()
+}
+
+fn wanted_placement(
+    request: &v1::LaunchInstancesRequest,
+    size: &InstanceType,
+    driver: Driver,
+) -> Result<nube_scheduler::Request, Status> {
+    let strategy = match v1::PlacementStrategy::try_from(request.strategy) {
+        Ok(v1::PlacementStrategy::Unspecified | v1::PlacementStrategy::Spread) => Strategy::Spread,
+        Ok(v1::PlacementStrategy::Pack) => Strategy::Pack,
+        Err(_) => return Err(status::invalid("strategy", "spread or pack")),
+    };
+    let isolation = match v1::IsolationClass::try_from(request.isolation) {
+        Ok(v1::IsolationClass::Unspecified | v1::IsolationClass::None) => Isolation::None,
+        Ok(v1::IsolationClass::SharedKernel) => Isolation::SharedKernel,
+        Ok(v1::IsolationClass::Hardware) => Isolation::Hardware,
+        Err(_) => {
+            let rule = "none, shared-kernel or hardware";
+            return Err(status::invalid("isolation", rule));
+        }
+    };
+    let accelerator = match request.accelerator.as_str() {
+        "" => None,
+        "kvm" => Some(Accelerator::Kvm),
+        "tcg" => Some(Accelerator::Tcg),
+        _ => return Err(status::invalid("accelerator", "kvm, tcg, or empty for any")),
+    };
+    let zone = field::optional(&request.zone, |zone| field::host_name("zone", zone))?;
+    Ok(nube_scheduler::Request {
+        vcpus: size.vcpus,
+        memory: size.memory,
+        disk: size.disk,
+        accelerator,
+        isolation,
+        zone: zone.as_ref().map(Name::to_string),
+        driver,
+        strategy,
+    })
+}
+
+fn host_failure(request: &v1::LaunchInstancesRequest) -> Result<HostFailurePolicy, Status> {
+    match v1::HostFailurePolicy::try_from(request.on_host_failure) {
+        Ok(v1::HostFailurePolicy::Unspecified | v1::HostFailurePolicy::Keep) => {
+            Ok(HostFailurePolicy::Keep)
+        }
+        Ok(v1::HostFailurePolicy::Replace) => Ok(HostFailurePolicy::Replace),
+        Err(_) => Err(status::invalid("on_host_failure", "keep or replace")),
+    }
+}
+
+/// The named keys. If none is named and the project has exactly one key, that key.
+pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
+    field::at_most("ssh_keys", names.len(), SSH_KEYS_PER_INSTANCE_MAX)?;
+    let mut ids = Vec::with_capacity(names.len());
+    for name in names {
+        let id = resolve::ssh_key(state, project, name)?.id;
+        if !ids.contains(&id) {
+            ids.push(id);
+        }
+    }
+    if names.is_empty() {
+        let mut project_keys = ssh_key::of_project(state, project);
+        if let (Some(only), None) = (project_keys.next(), project_keys.next()) {
+            ids.push(only.id);
+        }
+    }
+    Ok(ids)
+}
+
+/// The result of scheduling the instances in order, each taking the earlier ones into account.
+pub struct Placed {
+    /// The host and explanation of each instance that was placed.
+    pub chosen: Vec<(NodeId, Explanation)>,
+    pub refusal: Option<Status>,
+}
+
+/// Above this number of hosts times instances, only the chosen hosts are explained, so that
+/// explanations do not slow down a large launch.
+const CHECKED_MAX: usize = 20_000;
+
+/// Chooses hosts on a view. Capacity is reserved only by `apply`.
+pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
+    let mut hosts = context.hosts.at(state);
+    let avoid = context.agents.to_avoid(&validated.placement);
+    let network = validated
+        .port
+        .network
+        .or(network::default_of(state, validated.project).map(|network| network.id));
+    let is_unsuitable = |node: &Node| {
+        network.is_some_and(|id| {
+            uplink::why_unsuitable(state, node, id, &validated.size.name).is_some()
+        })
+    };
+    // Skip hosts that do not suit the network. If none does, keep all, so `apply` names the cause.
+    let skips_unsuitable =
+        hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
+    let is_allowed = |node: &Node| {
+        !(skips_unsuitable && is_unsuitable(node))
+            && validated.node.is_none_or(|id| id == node.facts.id)
+            && validated.volumes.allow(node)
+    };
+    let is_limited = skips_unsuitable || validated.node.is_some() || !validated.volumes.is_empty();
+    let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
+    let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
+    let request = &validated.placement;
+
+    let host_checks = fleet.hosts().len().saturating_mul(validated.names.len());
+    let mut refusal = None;
+    let on_no_capacity = |fleet: &nube_scheduler::Fleet, placed| {
+        let decision = fleet.explain(request);
+        let hosts = fleet.hosts().len();
+        let lack = devices::missing_devices_error(fleet, request.driver);
+        refusal = lack.or_else(|| Some(no_capacity_error(&decision, hosts, validated, placed)));
+    };
+    fleet.start_group();
+    let wanted = (request, validated.names.len());
+    let explains_all = host_checks <= CHECKED_MAX;
+    let chosen = placement::choose_many(state, fleet, wanted, &avoid, explains_all, on_no_capacity);
+    Placed { chosen, refusal }
+}
+
+/// Builds the launch command for the chosen hosts, with a new id for each instance.
+pub fn propose(
+    context: &Context,
+    validated: ValidatedLaunch,
+    chosen: Vec<(NodeId, Explanation)>,
+) -> LaunchInstances {
+    let named = validated.names.iter().zip(chosen);
+    let instances = named.map(|(name, (node, why))| {
+        let id = InstanceId(rand::random());
+        NewInstance {
+            id,
+            name: name.clone(),
+            node,
+            ssh_host_public_key: secret::public_text(&context.secret.ssh_host_key(id)),
+            explanation: Some(placement::kept(why)),
+        }
+    });
+    let instances = instances.collect();
+    LaunchInstances {
+        project: validated.project,
+        instance_type: validated.size.name,
+        image: validated.image,
+        ssh_keys: validated.ssh_keys,
+        user_data_sealed: validated.user_data_sealed,
+        labels: validated.labels,
+        instances,
+        if_revision: validated.if_revision,
+        on_host_failure: validated.on_host_failure,
+        needs: HostNeeds {
+            cold: validated.cold.then_some(true),
+            ..placement::needs(&validated.placement)
+        },
+        network: validated.port.network,
+        subnet: validated.port.subnet,
+        address: validated.port.address,
+        expose: validated.port.expose,
+        sleep_policy: validated.sleep_policy,
+        new_volumes: Some(validated.volumes.new).filter(|volumes| !volumes.is_empty()),
+        security_groups: validated.port.security_groups,
+        image_named: validated.image_named,
+        options: Some(validated.options).filter(|options| *options != LaunchOptions::default()),
+    }
+}
+
+/// Builds the error for a lack of capacity, after `placed` instances have found a host.
+fn no_capacity_error(
+    decision: &Decision,
+    hosts: usize,
+    validated: &ValidatedLaunch,
+    placed: usize,
+) -> Status {
+    let mut text = format!("no host can take a {}", validated.size.name);
+    if placed > 0 {
+        text = format!(
+            "only {placed} of {} fit; {text} more",
+            validated.names.len()
+        );
+    }
+    if !validated.volumes.is_empty() {
+        text += " with these volumes";
+    }
+    if hosts == 0 && validated.volumes.is_empty() {
+        return status::no_capacity(format!("{text}: there are no hosts yet"));
+    }
+    if !validated.sees_hosts {
+        let advice = "try another size, zone or accelerator, or fewer at once";
+        return status::no_capacity(format!("{text}; {advice}"));
+    }
+    status::no_capacity(format!("{text}:\n{}", decision.summary()))
+}

@@ -1,0 +1,190 @@
+//! The service for backups of disks. `reconcile::backups` does the work, and `backup` is about
+//! backups of the cluster.
+
+use nube_proto::v1;
+use nube_proto::v1::backup_service_server::BackupService;
+use nube_state::command::{SetBackupSchedule, StartBackup};
+use nube_state::storage::backup::schedule::BackupSchedule;
+use nube_state::storage::backup::{self, Origin};
+use nube_state::storage::volume;
+use nube_state::{Backup, Command, Kind, State, Volume, label};
+use nube_types::{OperationId, ProjectId};
+use tonic::{Request, Response, Status};
+
+use crate::api::cluster::operation;
+use crate::api::mutate::{self, mutate};
+use crate::api::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::replication;
+use crate::wire::convert::storage;
+use crate::wire::{Reply, field, page, status};
+
+pub struct Service {
+    pub context: SharedContext,
+}
+
+/// Resolves the disk to back up. An instance that boots from a volume stands for that volume.
+fn origin(
+    state: &State,
+    project: ProjectId,
+    source: Option<&v1::BackupSource>,
+) -> Result<Origin, Status> {
+    match source.map_or(("", ""), |source| {
+        (source.instance.as_str(), source.volume.as_str())
+    }) {
+        (instance, "") if !instance.is_empty() => {
+            let id = resolve::instance(state, project, instance)?.id;
+            let root = volume::root_of(state, id);
+            Ok(root.map_or(Origin::Instance(id), |root| Origin::Volume(root.id)))
+        }
+        ("", volume) if !volume.is_empty() => Ok(Origin::Volume(
+            resolve::owned::<Volume>(state, project, volume)?.id,
+        )),
+        _ => Err(status::invalid(
+            "source",
+            "required: either an instance or a volume",
+        )),
+    }
+}
+
+/// Validates the `all_disks` flag, which is refused if the source is a volume.
+fn all_disks(is_requested: bool, source: Option<&v1::BackupSource>) -> Result<bool, Status> {
+    match is_requested && source.is_some_and(|source| !source.volume.is_empty()) {
+        true => Err(status::invalid(
+            "all_disks",
+            "a volume is one disk; name its instance, or leave this out",
+        )),
+        false => Ok(is_requested),
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for Service {
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Reply<v1::Operation> {
+        let (permit, change) = mutate::take(request)?;
+        let name = field::optional(&change.name, |name| field::name("name", name))?;
+        let start = |state: &State| {
+            Ok(Command::StartBackup(StartBackup {
+                operation: OperationId(rand::random()),
+                project: permit.project,
+                origin: origin(state, permit.project, change.source.as_ref())?,
+                name: name.clone(),
+                all_disks: all_disks(change.all_disks, change.source.as_ref())?,
+            }))
+        };
+        let done = mutate(&self.context, &change, &permit, start).await?;
+        operation::shown(&done, &permit)
+    }
+
+    async fn get_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let backup = resolve::owned(&state, caller.project, &message.backup)?;
+        Ok(Response::new(storage::backup(&state, backup)))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Reply<v1::ListBackupsResponse> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let backups = backup::of_project(&state, caller.project)
+            .filter(|backup| label::selects(&state, Kind::Backup, backup.id.0, &message.labels));
+        let show = |backup: &_| storage::backup(&state, backup);
+        page::list(&message, &state, backups, |backup| backup.id, show)
+    }
+
+    async fn verify_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
+        let (caller, message) = auth::take(request)?;
+        let (backup, shown) = {
+            let state = self.context.read().await?;
+            let backup: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
+            (backup.clone(), storage::backup(&state, backup))
+        };
+        // A verification loads the object store as an upload does, so they share a limit.
+        let share = self.context.blobs.uploads.take(caller.actor.clone());
+        let _share = share.ok_or_else(|| status::too_many("uploads and verifications"))?;
+        for file in backup.blobs() {
+            if let Some(damage) = replication::damage(&self.context, file).await? {
+                let text = format!(
+                    "backup `{}` is damaged: {damage}; take a new one",
+                    backup.name
+                );
+                return Err(status::precondition("BACKUP_DAMAGED", text));
+            }
+        }
+        Ok(Response::new(shown))
+    }
+
+    async fn delete_backup(
+        &self,
+        request: Request<v1::DeleteBackupRequest>,
+    ) -> Reply<v1::DeleteBackupResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            let backup: &Backup = resolve::owned(state, permit.project, &change.backup)?;
+            Ok(Command::DeleteBackup(permit.project, backup.id))
+        };
+        mutate(&self.context, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteBackupResponse {}))
+    }
+
+    async fn set_backup_schedule(
+        &self,
+        request: Request<v1::SetBackupScheduleRequest>,
+    ) -> Reply<v1::BackupSchedule> {
+        let (permit, change) = mutate::take(request)?;
+        let find = |state: &State| origin(state, permit.project, change.source.as_ref());
+        let set = |state: &State| {
+            Ok(Command::SetBackupSchedule(SetBackupSchedule {
+                project: permit.project,
+                origin: find(state)?,
+                plan: Some((change.every_seconds, change.keep)),
+                all_disks: all_disks(change.all_disks, change.source.as_ref())?,
+            }))
+        };
+        let state = mutate(&self.context, &change, &permit, set).await?.state;
+        let origin = find(&state)?;
+        let schedule = state.backup_schedules.get(&origin);
+        let schedule =
+            schedule.ok_or_else(|| status::not_found("backup schedule", &origin.to_string()))?;
+        Ok(Response::new(storage::schedule(&state, schedule)))
+    }
+
+    async fn list_backup_schedules(
+        &self,
+        request: Request<v1::ListBackupSchedulesRequest>,
+    ) -> Reply<v1::ListBackupSchedulesResponse> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let schedules = state
+            .backup_schedules
+            .iter()
+            .filter(|schedule| schedule.project == caller.project);
+        let key = |schedule: &BackupSchedule| schedule.origin;
+        let show = |schedule: &_| storage::schedule(&state, schedule);
+        page::list(&message, &state, schedules, key, show)
+    }
+
+    async fn delete_backup_schedule(
+        &self,
+        request: Request<v1::DeleteBackupScheduleRequest>,
+    ) -> Reply<v1::DeleteBackupScheduleResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            Ok(Command::SetBackupSchedule(SetBackupSchedule {
+                project: permit.project,
+                origin: origin(state, permit.project, change.source.as_ref())?,
+                plan: None,
+                all_disks: false,
+            }))
+        };
+        mutate(&self.context, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteBackupScheduleResponse {}))
+    }
+}

@@ -1,0 +1,82 @@
+//! What the members of a suspended project may still ask for. The API applies this to every
+//! mutation, so a new command is refused until it is listed here.
+
+use nube_types::ProjectId;
+
+use crate::billing::budget;
+use crate::command::Command;
+use crate::compute::launch_template;
+use crate::network::{nat_gateway, prefix_list};
+use crate::outcome::Refusal;
+use crate::state::State;
+
+/// Refuses a command that a suspended project may not send.
+pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Refusal> {
+    let account = state.accounts.get(&project);
+    let is_suspended = account.is_some_and(|account| account.suspension.is_some());
+    match is_suspended && !is_allowed(state, command) {
+        true => budget::check_limit(state, project),
+        false => Ok(()),
+    }
+}
+
+/// Allows deleting, revoking and leaving, the changes that must precede them, and billing details.
+/// The commands that could start or grow something check the project's limits themselves.
+fn is_allowed(state: &State, command: &Command) -> bool {
+    use Command::*;
+    match command {
+        DeleteAccessKey(..)
+        | DeleteBackup(..)
+        | DeleteGateway(..)
+        | DeleteImage(..)
+        | DeleteImageVersions(..)
+        | DeleteLoadBalancer(..)
+        | DeleteNetwork(..)
+        | DeleteRouteTable(..)
+        | DeleteScalingGroup(..)
+        | DeleteSecurityGroup(..)
+        | DeleteSnapshot(..)
+        | DeleteSshKey(..)
+        | DeleteSubnet(..)
+        | DeleteVolume(..)
+        | DeleteWebhook(..)
+        | ReleaseAddress(..)
+        | UnexposePort(..)
+        | ChangeNatGateway(_, _, nat_gateway::Change::Delete)
+        | ChangePrefixList(_, _, prefix_list::Change::Delete)
+        | ChangeTemplate(_, _, launch_template::Change::Delete) => true,
+
+        CancelInvitation(..)
+        | CancelOperation(..)
+        | ChangePerson(..)
+        | EndSession(..)
+        | RemoveSecurityRule(..)
+        | RevokeSshKey(..)
+        | RotateAccessKey(..) => true,
+
+        AttachGateway(_, _, None)
+        | SetDefaultRoute(_, _, None)
+        | SetSubnetRouteTable(_, _, None)
+        | SetInternetGateway(_, _, false)
+        | ChangeInstance(..)
+        | ChangeSecurityRules(..)
+        | DetachVolume(..)
+        | DisassociateAddress(..)
+        | SetInstanceSecurityGroups(..)
+        | SetLabels(..)
+        | UpdateInstance(..)
+        | UpdateScalingGroup(..)
+        | UpdateVolume(..) => true,
+
+        RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,
+
+        OfferImage(offer) => !offer.offered,
+        SetBackupSchedule(schedule) => schedule.plan.is_none(),
+        // An admin may have to hand over to another member before leaving.
+        SetRole(change) => {
+            let principal = state.principals.get(&change.principal);
+            principal.is_some_and(|principal| principal.role_at(change.project).is_some())
+        }
+        _ => false,
+    }
+}

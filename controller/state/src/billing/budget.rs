@@ -1,0 +1,431 @@
+//! Budgets and prepaid balances. The leader looks for limits that were reached, and proposes
+//! `EnforceBudget`. That entry checks again, records each threshold so that it acts once, stops the
+//! instances, and waives what they cost past the limit. The ledger keeps the true run times.
+
+use minicbor::{Decode, Encode};
+use nube_billing::invoice::scale;
+use nube_billing::{EndReason, UtcMonth, statement};
+use nube_types::limits::{AMOUNT_NANOS_MAX, NODE_SEEN_COMMIT_MS, THRESHOLDS_PER_BUDGET_MAX};
+use nube_types::{Nanos, ProjectId, TimestampMs};
+
+use crate::billing::account::{self, Account};
+use crate::billing::ledger::Ledger;
+use crate::billing::{books, usage};
+use crate::cluster::clock;
+use crate::cluster::event::Note;
+use crate::command::Command;
+use crate::compute::instance::{self, DesiredState, Instance};
+use crate::identity::project;
+use crate::outcome::{Outcome, Refusal};
+use crate::site::mail::{self, Topic};
+use crate::site::webhook::{self, Notice};
+use crate::state::State;
+
+/// Each action includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Action {
+    #[n(0)]
+    Warn,
+    #[n(1)]
+    Refuse,
+    #[n(2)]
+    Stop,
+}
+
+impl Action {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Warn => "warn",
+            Self::Refuse => "refuse",
+            Self::Stop => "stop",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Threshold {
+    #[n(0)]
+    pub percent: u32,
+    #[n(1)]
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Budget {
+    /// The monthly amount, after discounts and without VAT and credit.
+    #[n(0)]
+    pub monthly: Nanos,
+    /// The thresholds are sorted by percent and then by action, without duplicates.
+    #[n(1)]
+    pub thresholds: Vec<Threshold>,
+}
+
+impl Budget {
+    pub fn amount(&self, threshold: Threshold) -> Nanos {
+        scale(self.monthly, threshold.percent, 100)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        if !(1..=AMOUNT_NANOS_MAX).contains(&self.monthly.0) {
+            let rule = format!("above 0, and at most {}", Nanos(AMOUNT_NANOS_MAX).text(2));
+            return Err(Refusal::invalid("monthly_nanos", rule));
+        }
+        let thresholds = &self.thresholds;
+        let count = |action| {
+            thresholds
+                .iter()
+                .filter(|threshold| threshold.action == action)
+                .count()
+        };
+        let rule = if thresholds.len() > THRESHOLDS_PER_BUDGET_MAX {
+            format!("at most {THRESHOLDS_PER_BUDGET_MAX}")
+        } else if let Some(bad) = thresholds
+            .iter()
+            .find(|threshold| !(1..=1000).contains(&threshold.percent))
+        {
+            format!("{}% is not 1% to 1000%", bad.percent)
+        } else if count(Action::Refuse).max(count(Action::Stop)) > 1 {
+            "at most one refuses, and at most one stops".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::invalid("thresholds", rule))
+    }
+}
+
+/// What the limits did in one month, and what the operator has added to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BudgetMonth {
+    #[n(0)]
+    pub reached: Vec<Threshold>,
+    /// Compute time past the budget's hard limit, which is not charged while that limit stays.
+    #[n(1)]
+    pub waived: Nanos,
+    /// Compute time past the end of the prepaid credit.
+    #[n(2)]
+    pub waived_for_credit: Nanos,
+    /// See [`account::charge`].
+    #[cbor(n(3), skip_if = "Vec::is_empty")]
+    pub charges: Vec<statement::Item>,
+}
+
+pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
+    let account = state.accounts.get(&project);
+    let month = account.and_then(|account| account.months.get(&month));
+    month.map_or(Nanos(0), |record| {
+        record.waived.saturating_add(record.waived_for_credit)
+    })
+}
+
+/// Returns the net charges of one month that is not invoiced.
+pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
+    statement::net(&Ledger::live(state, project).items(month))
+}
+
+/// Returns the net charges of all months that are not invoiced.
+pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
+    let months = books::first_uninvoiced(state, project).through(UtcMonth::containing(state.time));
+    let charged = |month| statement::net(account::charge::in_month(state, project, month));
+    months
+        .map(|month| spent(state, project, month).saturating_add(charged(month)))
+        .sum()
+}
+
+/// Returns the net usage that the credit still pays for. It is negative if that is overdrawn.
+pub fn credit_left(state: &State, account: &Account) -> Nanos {
+    let currency = &state.prices.currency;
+    let covered = account.credit.covers(account.vat(state), currency);
+    covered.saturating_sub(uninvoiced(state, account.project))
+}
+
+/// Returns the strongest action that applies now.
+pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
+    let account = state.accounts.get(&project)?;
+    let month = account.months.get(&UtcMonth::containing(state.time));
+    let reached = month.into_iter().flat_map(|month| &month.reached);
+    let forced_stop =
+        (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
+    reached
+        .map(|threshold| threshold.action)
+        .chain(forced_stop)
+        .max()
+}
+
+/// Refuses anything that would add to the bill, while a limit is in force or the ledger is full.
+pub fn admit(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    check_limit(state, project)?;
+    crate::billing::ledger::check_room(state, project)
+}
+
+/// Refuses while a budget, used-up credit or a suspension is in force that refuses or stops.
+pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    if in_force(state, project) < Some(Action::Refuse) {
+        return Ok(());
+    }
+    let account = account::get_or_default(state, project);
+    let why = match account.is_exhausted {
+        _ if account.suspension.is_some() => "the operator has suspended it; contact support",
+        true => "its prepaid credit is used up; ask the operator to add credit",
+        false => {
+            "it has reached its budget; a project admin can raise it with `cloudctl budget set`"
+        }
+    };
+    Err(Refusal::SpendingLimit {
+        project: account::project_name(state, project),
+        why: why.to_owned(),
+    })
+}
+
+/// Returns the limits that are reached and have not acted yet.
+fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
+    let mut notices = Vec::new();
+    if clock::unconfirmed_since(state).is_some() {
+        return notices;
+    }
+    if let Some(budget) = &account.budget {
+        for month in books::first_open(state).through(UtcMonth::containing(state.time)) {
+            let reached = account
+                .months
+                .get(&month)
+                .map(|record| record.reached.as_slice());
+            let spent = spent(state, account.project, month);
+            let is_new = |threshold: &&Threshold| {
+                !reached.unwrap_or_default().contains(threshold)
+                    && spent >= budget.amount(**threshold)
+            };
+            let new = budget.thresholds.iter().filter(is_new);
+            notices.extend(new.map(|threshold| Notice::Threshold {
+                month,
+                threshold: *threshold,
+                monthly: budget.monthly,
+                spent,
+            }));
+        }
+    }
+    if account.is_prepaid && !account.is_exhausted && credit_left(state, account).0 <= 0 {
+        notices.push(Notice::CreditExhausted);
+    }
+    notices
+}
+
+/// Returns the commands that the leader must propose.
+pub fn plan(state: &State) -> Vec<Command> {
+    let accounts = state.accounts.iter();
+    let due = accounts.filter(|account| !newly_reached(state, account).is_empty());
+    // After an outage of the controllers, wait until the hosts have reported or timed out.
+    let has_unknown_usage = |instance: &Instance| {
+        let node = state.nodes.get(&instance.node);
+        node.is_some_and(|node| node.reachable && is_stale(state, node.last_seen))
+            || instance.is_catching_up(state.time)
+    };
+    due.filter(|account| {
+        !state
+            .instances_of(account.project, None)
+            .any(has_unknown_usage)
+    })
+    .map(|account| Command::EnforceBudget(account.project))
+    .collect()
+}
+
+pub(crate) fn enforce(state: &mut State, project: ProjectId) -> Result<Outcome, Refusal> {
+    act_and_waive(state, project);
+    Ok(Outcome::Done)
+}
+
+/// Carries out the limits that were newly reached, and waives what was used past them. It must
+/// precede any change to what the limits depend on.
+pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
+    for notice in act(state, project) {
+        match notice {
+            Notice::Threshold {
+                month,
+                threshold,
+                monthly,
+                ..
+            } if threshold.action == Action::Stop => {
+                let limit = scale(monthly, threshold.percent, 100);
+                let excess = spent(state, project, month).saturating_sub(limit);
+                waive(state, (project, month), excess, |record| &mut record.waived);
+            }
+            Notice::CreditExhausted => {
+                // The overdraft is waived from the newest month backwards.
+                let open = books::first_open(state).through(UtcMonth::containing(state.time));
+                for month in open.rev() {
+                    let left = credit_left(state, &account::get_or_default(state, project));
+                    let excess = Nanos(0).saturating_sub(left);
+                    waive(state, (project, month), excess, |record| {
+                        &mut record.waived_for_credit
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Waives at most the month's compute charges.
+fn waive(
+    state: &mut State,
+    (project, month): (ProjectId, UtcMonth),
+    excess: Nanos,
+    field: fn(&mut BudgetMonth) -> &mut Nanos,
+) {
+    let compute = statement::compute(&Ledger::live(state, project).items(month));
+    let amount = excess.min(compute);
+    if amount.0 > 0 {
+        state.accounts.update(&project, |account| {
+            let waived = field(account.months.entry(month).or_default());
+            *waived = waived.saturating_add(amount);
+        });
+    }
+}
+
+/// Carries out the limits that were newly reached, and returns them.
+fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
+    let mut account = account::get_or_default(state, project);
+    let notices = newly_reached(state, &account);
+    if notices.is_empty() {
+        return notices;
+    }
+    for notice in &notices {
+        let note = match notice {
+            Notice::Threshold {
+                month,
+                threshold: threshold @ Threshold { percent, action },
+                monthly,
+                ..
+            } => {
+                let reached = &mut account.months.entry(*month).or_default().reached;
+                reached.push(*threshold);
+                let monthly = monthly.text(2);
+                let currency = &state.prices.currency;
+                let action = action.word();
+                let detail = format!("{percent}% of {monthly} {currency} in {month}: {action}");
+                account::note("budget.threshold", state, project).detail(detail)
+            }
+            _ => {
+                account.is_exhausted = true;
+                account::note("credit.exhausted", state, project)
+            }
+        };
+        webhook::announce(state, project, note, notice);
+    }
+    put(state, account);
+    for notice in &notices {
+        mail::notify(state, project, Topic::Notice(notice.clone()));
+    }
+    if in_force(state, project) == Some(Action::Stop) {
+        stop_all(state, project);
+    }
+    notices
+}
+
+/// Returns whether a heartbeat is so old that the host has missed several in the log.
+fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
+    state.time.since_ms(last_seen) > 4 * NODE_SEEN_COMMIT_MS
+}
+
+pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
+    let instances = state.instances_of(project, None);
+    let running = instances.filter(|instance| instance.desired == DesiredState::Running);
+    for instance in running.cloned().collect::<Vec<Instance>>() {
+        // The tenant did not ask for this stop, so it must not bill time that no host has proven.
+        let proven = instance::observe::last_proof(state, &instance);
+        if is_stale(state, proven) {
+            usage::close(state, instance.id, proven, EndReason::HostLost);
+        }
+        instance::power::stop_for_limit(state, instance);
+    }
+    crate::billing::overrun::cut(state, project);
+}
+
+/// Changes an account. The old limits act first, so that their excess is waived.
+pub(crate) fn change(state: &mut State, project: ProjectId, edit: impl FnOnce(&mut Account)) {
+    act_and_waive(state, project);
+    let mut account = account::get_or_default(state, project);
+    edit(&mut account);
+    state.accounts.put(account);
+    review(state, project);
+}
+
+/// Lifts the limits that no longer apply, and carries out those that do. Nothing is waived: a
+/// lower limit must not cancel earlier usage.
+pub(crate) fn review(state: &mut State, project: ProjectId) {
+    let mut account = account::get_or_default(state, project);
+    account.is_exhausted &= account.is_prepaid && credit_left(state, &account).0 <= 0;
+    let now = UtcMonth::containing(state.time);
+    if let Some(month) = account.months.get_mut(&now) {
+        let spent = spent(state, project, now);
+        let applies = |budget: &Budget, threshold: &Threshold| {
+            budget.thresholds.contains(threshold) && spent >= budget.amount(*threshold)
+        };
+        let budget = account.budget.as_ref();
+        month
+            .reached
+            .retain(|threshold| budget.is_some_and(|budget| applies(budget, threshold)));
+    }
+    put(state, account);
+    act(state, project);
+}
+
+/// Stores the account without its invoiced months, because their invoices show what was waived.
+fn put(state: &mut State, mut account: Account) {
+    let first = books::first_uninvoiced(state, account.project);
+    account.months.retain(|month, _| *month >= first);
+    state.accounts.put(account);
+}
+
+pub(crate) fn set(
+    state: &mut State,
+    project: ProjectId,
+    budget: Option<Budget>,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    budget.as_ref().map_or(Ok(()), Budget::check)?;
+    let first = books::first_open(state);
+    let now = UtcMonth::containing(state.time);
+    act_and_waive(state, project);
+    let still_waived = budget
+        .as_ref()
+        .and_then(|budget| past_limit(state, project, budget));
+    let still_waived = still_waived.unwrap_or_default();
+    change(state, project, |account| {
+        // A new budget does not apply to months that have ended.
+        let thresholds = budget.as_ref().map(|budget| budget.thresholds.clone());
+        for month in first.through(now).filter(|month| *month < now) {
+            account.months.entry(month).or_default().reached =
+                thresholds.clone().unwrap_or_default();
+        }
+        if let Some(month) = account.months.get_mut(&now) {
+            month.waived = month.waived.min(still_waived);
+        }
+        account.budget = budget;
+        account.warned_at = None;
+    });
+    Ok(Outcome::Done)
+}
+
+/// Returns what a new budget still keeps off the current month's bill. Otherwise a tenant could
+/// compute for free by reaching and raising a limit in turn.
+fn past_limit(state: &State, project: ProjectId, budget: &Budget) -> Option<Nanos> {
+    let month = UtcMonth::containing(state.time);
+    let stop = budget
+        .thresholds
+        .iter()
+        .find(|threshold| threshold.action == Action::Stop)?;
+    let waived = state.accounts.get(&project)?.months.get(&month)?.waived;
+    let used = spent(state, project, month).saturating_add(waived);
+    Some(used.saturating_sub(budget.amount(*stop)).max(Nanos(0)))
+}
+
+pub(crate) fn note_set(state: &State, project: ProjectId, budget: Option<Budget>) -> Note {
+    let Some(budget) = budget else {
+        return account::note("budget.delete", state, project);
+    };
+    let mut detail = format!("{} {}", budget.monthly.text(2), state.prices.currency);
+    for Threshold { percent, action } in budget.thresholds {
+        detail += &format!(", {} at {percent}%", action.word());
+    }
+    account::note("budget.set", state, project).detail(detail)
+}

@@ -1,0 +1,256 @@
+//! Internet traffic of instances: the reported counters and the ledger.
+//!
+//! Hosts report totals that only increase within a placement, so a report may be lost, repeated or
+//! late. The increase since the last report goes into the ledger row for the day and price version
+//! at the time of the commit.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use nube_billing::{TrafficRow, UtcDay, UtcMonth};
+use nube_types::{InstanceId, NodeId, PlacementEpoch, ProjectId};
+
+use crate::cluster::trust::Allowance;
+use crate::outcome::{Outcome, Refusal};
+use crate::resource;
+use crate::state::State;
+use crate::table::Record;
+
+/// The newest totals of one instance.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TrafficCounter {
+    #[n(0)]
+    pub instance: InstanceId,
+    /// The placement that the totals below belong to.
+    #[n(1)]
+    pub epoch: PlacementEpoch,
+    /// The outbound total, as reported for that placement.
+    #[n(2)]
+    pub reported_out: u64,
+    /// The inbound total, as reported for that placement.
+    #[n(3)]
+    pub reported_in: u64,
+    /// The outbound total over all placements.
+    #[n(4)]
+    pub bytes_out: u64,
+    /// The inbound total over all placements.
+    #[n(5)]
+    pub bytes_in: u64,
+    /// The part of both totals whose rows are archived.
+    #[n(6)]
+    pub archived: Option<(u64, u64)>,
+}
+
+impl Record for TrafficCounter {
+    type Key = InstanceId;
+    fn key(&self) -> InstanceId {
+        self.instance
+    }
+}
+
+/// A row of the ledger: what an instance exchanged with the internet on one UTC
+/// day under one price version.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TrafficUsage {
+    #[n(0)]
+    pub instance: InstanceId,
+    #[n(1)]
+    pub project: ProjectId,
+    /// Days since the epoch.
+    #[n(2)]
+    pub day: u32,
+    /// The price version in force; 0: none.
+    #[n(3)]
+    pub price_version: u32,
+    /// The bytes sent to the internet.
+    #[n(4)]
+    pub bytes_out: u64,
+    /// The bytes received from the internet.
+    #[n(5)]
+    pub bytes_in: u64,
+    /// Log index of the first report in it.
+    #[n(6)]
+    pub first_index: u64,
+    /// Log index of the last report in it.
+    #[n(7)]
+    pub last_index: u64,
+}
+
+impl Record for TrafficUsage {
+    type Key = (InstanceId, (u32, u32));
+    fn key(&self) -> Self::Key {
+        (self.instance, (self.day, self.price_version))
+    }
+}
+
+impl TrafficUsage {
+    pub fn month(&self) -> UtcMonth {
+        UtcMonth::containing(UtcDay(self.day.into()).start())
+    }
+
+    /// The form that rating reads.
+    pub fn row(&self) -> TrafficRow {
+        TrafficRow {
+            instance: self.instance,
+            project: self.project,
+            day: UtcDay(self.day.into()),
+            price_version: self.price_version,
+            bytes_out: self.bytes_out,
+            bytes_in: self.bytes_in,
+            first_index: self.first_index,
+            last_index: self.last_index,
+        }
+    }
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+/// What is left of a host's allowance in each direction.
+struct Remaining {
+    bytes_out: u64,
+    bytes_in: u64,
+}
+
+pub(crate) fn report(state: &mut State, command: &ReportTraffic) -> Result<Outcome, Refusal> {
+    let node = resource::get::<crate::Node>(state, &command.node)?;
+    let mut allowance = Allowance::for_node(state, node);
+    let mut left = Remaining {
+        bytes_out: allowance.direction(),
+        bytes_in: allowance.direction(),
+    };
+    let mut listed = BTreeSet::new();
+    for totals in &command.instances {
+        if had_placement(state, command.node, totals)
+            && listed.insert((totals.instance, totals.epoch))
+        {
+            count_totals(state, totals, &mut allowance, &mut left);
+        }
+    }
+    allowance.settle(state);
+    Ok(Outcome::Done)
+}
+
+/// Accepts late reports for an instance that left this host or was deleted, and for an earlier
+/// placement here that a snapshot restore ended.
+fn had_placement(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool {
+    let Some(instance) = state.instances.get(&totals.instance) else {
+        return false;
+    };
+    let eviction = state.evictions.get(&(totals.instance, node));
+    (instance.node == node && totals.epoch <= instance.epoch)
+        || eviction.is_some_and(|eviction| eviction.epoch == totals.epoch)
+}
+
+/// Counts the increase of an instance's totals, as far as the allowance lasts.
+fn count_totals(
+    state: &mut State,
+    totals: &InstanceTraffic,
+    allowance: &mut Allowance,
+    left: &mut Remaining,
+) {
+    let existing = state.traffic_counters.get(&totals.instance).cloned();
+    let mut counter = existing.unwrap_or(TrafficCounter {
+        instance: totals.instance,
+        epoch: totals.epoch,
+        reported_out: 0,
+        reported_in: 0,
+        bytes_out: 0,
+        bytes_in: 0,
+        archived: None,
+    });
+    // A later placement has reported, so the rest of this one's traffic is lost.
+    if totals.epoch < counter.epoch {
+        return;
+    }
+    if totals.epoch > counter.epoch {
+        counter.epoch = totals.epoch;
+        counter.reported_out = 0;
+        counter.reported_in = 0;
+    }
+    let growth = totals.bytes_out.saturating_sub(counter.reported_out);
+    let sent = allowance.grant(
+        &mut left.bytes_out,
+        growth.min(u64::MAX - counter.bytes_out),
+    );
+    counter.reported_out += sent;
+    counter.bytes_out += sent;
+    let growth = totals.bytes_in.saturating_sub(counter.reported_in);
+    let received = allowance.grant(&mut left.bytes_in, growth.min(u64::MAX - counter.bytes_in));
+    counter.reported_in += received;
+    counter.bytes_in += received;
+    if (sent, received) == (0, 0) {
+        return;
+    }
+    state.traffic_counters.put(counter);
+    add_to_ledger(state, totals.instance, sent, received);
+}
+
+/// Adds traffic to the instance's row for the current day and price version.
+fn add_to_ledger(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
+    let Some(project) = state.instances.get(&id).map(|instance| instance.project) else {
+        return;
+    };
+    let day = u32::try_from(state.time.0 / DAY_MS).unwrap_or(u32::MAX);
+    let prices = state.prices.version_at(state.time);
+    let price_version = prices.map_or(0, |version| version.version);
+    let index = state.index;
+    let row = state.traffic_usage.get(&(id, (day, price_version)));
+    let mut row = row.cloned().unwrap_or(TrafficUsage {
+        instance: id,
+        project,
+        day,
+        price_version,
+        bytes_out: 0,
+        bytes_in: 0,
+        first_index: index,
+        last_index: index,
+    });
+    // Cannot overflow: the counter, which is the sum of all rows, did not.
+    row.bytes_out += bytes_out;
+    row.bytes_in += bytes_in;
+    row.last_index = index;
+    put(state, row);
+}
+
+/// Stores a row and updates the indexes. Only `archive` removes rows.
+pub fn put(state: &mut State, row: TrafficUsage) {
+    if let Some(before) = state.traffic_usage.get(&row.key()) {
+        state.derived.totals.count_traffic(before, false);
+    }
+    state.derived.totals.count_traffic(&row, true);
+    state
+        .derived
+        .billed
+        .insert((row.project, row.instance.into()));
+    state.traffic_usage.put(row);
+}
+
+/// Returns whether the ledger has rows for this instance id.
+pub(crate) fn is_known(state: &State, id: InstanceId) -> bool {
+    let mut rows = state.traffic_usage.range_from((id, (0, 0)));
+    rows.next().is_some_and(|row| row.instance == id)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportTraffic {
+    /// Only instances that are or were placed on this node count.
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub instances: Vec<InstanceTraffic>,
+}
+
+/// Totals of one placement of one instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct InstanceTraffic {
+    #[n(0)]
+    pub instance: InstanceId,
+    #[n(1)]
+    pub epoch: PlacementEpoch,
+    /// The bytes sent to the internet.
+    #[n(2)]
+    pub bytes_out: u64,
+    /// The bytes received from the internet.
+    #[n(3)]
+    pub bytes_in: u64,
+}

@@ -1,0 +1,370 @@
+//! Settles what hosts have and the state does not place on them, as after a restore. An adoption
+//! makes the state follow the host, and deletes nothing. Only a discard deletes data.
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::hardware::Hardware;
+use nube_types::net::PublicPrefix;
+use nube_types::{ImageId, InstanceId, Mib, NodeId, PlacementEpoch, VolumeId};
+
+use crate::billing::usage;
+use crate::cluster::event::Note;
+use crate::cluster::operation::moves;
+use crate::cluster::{node, trust};
+use crate::command::{CreateVolume, LaunchInstances};
+use crate::compute::eviction::Eviction;
+use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::network::network;
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::storage::backup::Origin;
+use crate::storage::volume::{self, Backend, Content, Remnant, Volume};
+use crate::{Image, Node, resource};
+
+/// The generation of a discard, which no order that the host has had can exceed.
+pub const DISCARDED: u64 = u64::MAX;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AdoptInstance {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub id: InstanceId,
+    #[n(2)]
+    pub epoch: PlacementEpoch,
+    #[n(3)]
+    pub image: ImageId,
+    #[n(4)]
+    pub disk: Mib,
+    #[n(5)]
+    pub is_running: bool,
+    /// The instance's local volumes that the host has too. Its others are detached.
+    #[n(6)]
+    pub volumes: Vec<VolumeId>,
+    /// The record to create, if the state does not know the instance.
+    #[n(7)]
+    pub new: Option<NewRecord>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct NewRecord {
+    #[n(0)]
+    pub launch: LaunchInstances,
+    /// The instance keeps this address unless another instance has got it since.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub mac: [u8; 6],
+    #[n(2)]
+    pub hardware: Hardware,
+    #[n(3)]
+    pub mtu: Option<u32>,
+    /// The prefix of the guest's IPv6 address, which it keeps if the cluster has this prefix.
+    #[n(4)]
+    pub prefix: Option<PublicPrefix>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AdoptVolume {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub id: VolumeId,
+    #[n(2)]
+    pub size: Mib,
+    /// The content applies only if the state does not know it.
+    #[n(3)]
+    pub content: Content,
+    /// The record to create, if the state does not know the volume.
+    #[n(4)]
+    pub new: Option<CreateVolume>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct DiscardDisk {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub disk: Origin,
+    /// The placement of an instance that the host has.
+    #[n(2)]
+    pub epoch: PlacementEpoch,
+}
+
+/// Refuses while the host is gone, or the cluster is still moving or removing the disk.
+fn check_idle(state: &State, node: NodeId, disk: Origin) -> Result<(), Refusal> {
+    if resource::get::<Node>(state, &node)?.trust.gone {
+        return Err(resource::absent::<Node>(&node));
+    }
+    match is_in_transit(state, node, disk) {
+        true => Err(refuse(disk, "is being moved or removed; try again later")),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether the cluster itself is changing where the disk is, so that the host may differ.
+pub fn is_in_transit(state: &State, node: NodeId, disk: Origin) -> bool {
+    let awaits_cleanup = match disk {
+        Origin::Instance(id) => state.evictions.get(&(id, node)).is_some(),
+        Origin::Volume(id) => state.remnants.get(&(node, id)).is_some(),
+    };
+    let carries_disk =
+        |work: &moves::Move| matches!(disk, Origin::Volume(id) if work.volumes.contains(&id));
+    awaits_cleanup
+        || crate::cluster::operation::open(state).any(|operation| {
+            let moving = operation.as_move();
+            moving.is_some_and(|work| operation.subject == disk || carries_disk(work))
+        })
+}
+
+fn refuse(disk: Origin, why: impl Into<String>) -> Refusal {
+    Refusal::blocked(disk.kind(), disk, why)
+}
+
+/// Replaces a refusal that would make the proposer try again with one that is final.
+fn final_refusal(disk: Origin, refusal: Refusal) -> Refusal {
+    match refusal {
+        Refusal::StalePlacement { why, .. } => {
+            refuse(disk, format!("does not fit its host: {why}"))
+        }
+        Refusal::IdTaken(_) => refuse(disk, "was deleted in this cluster; discard it"),
+        other => other,
+    }
+}
+
+/// Makes the state place an instance on the host that has it, and creates its record if needed.
+pub(crate) fn adopt_instance(
+    state: &mut State,
+    command: &AdoptInstance,
+) -> Result<Outcome, Refusal> {
+    let id = command.id;
+    let node = command.node;
+    let disk = Origin::Instance(id);
+    check_idle(state, node, disk)?;
+    state.atomically(|state| {
+        if let Some(new) = &command.new {
+            create(state, command, new)?;
+        }
+        let existing = state.instances.get(&id);
+        let existing = existing.filter(|instance| instance.desired != DesiredState::Deleted);
+        let mut instance = existing
+            .ok_or_else(|| resource::absent::<Instance>(&id))?
+            .clone();
+        let has_moved = instance.node != node;
+        // Each placement has a higher epoch, so a copy on another host must have a higher one.
+        let is_older_copy =
+            command.epoch < instance.epoch || (has_moved && command.epoch == instance.epoch);
+        if is_older_copy {
+            return Err(refuse(disk, "is an older copy on this host; discard it"));
+        }
+        if resource::get::<Node>(state, &node)?.fenced {
+            return Err(refuse(disk, "is on a fenced host; start its agent"));
+        }
+        let image = resource::get::<Image>(state, &command.image)?;
+        instance.image = image.id;
+        instance.user = image.spec.user.clone();
+        instance.pinned = instance::pinned::size(state, image.id);
+        instance.epoch = command.epoch;
+        instance.disk = instance.disk.max(command.disk);
+        instance.generation += 1;
+        if has_moved {
+            trust::end_run(state, &instance, EndReason::Stopped);
+            state.overruns.remove(&id);
+            state.placements.remove(&id);
+            instance.node = node;
+            instance.applied_generation = 0;
+        }
+        if has_moved || command.new.is_some() {
+            follow_power(state, instance, command.is_running);
+        } else {
+            instance::store(state, instance);
+        }
+        if has_moved {
+            bring_volumes(state, command)?;
+        }
+        node::review(state, node);
+        Ok(Outcome::Made(id.0))
+    })
+}
+
+/// Launches a record for an unknown instance, and gives it the identity that its guest has.
+fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result<(), Refusal> {
+    let disk = Origin::Instance(command.id);
+    let is_only_adopted = match &new.launch.instances[..] {
+        [planned] => planned.id == command.id && planned.node == command.node,
+        _ => false,
+    };
+    if !is_only_adopted {
+        return Err(Refusal::invalid("instances", "only the adopted one"));
+    }
+    // One entry cannot both start and change the disk's metering.
+    if new.launch.options.and_then(|options| options.disk) != Some(command.disk) {
+        return Err(Refusal::invalid("disk", "that of the adopted instance"));
+    }
+    instance::launch::launch(state, &new.launch).map_err(|refusal| final_refusal(disk, refusal))?;
+    let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
+    restore_mac(state, &mut instance, new.mac);
+    instance.set_hardware(new.hardware);
+    let network_number = resource::get::<crate::Network>(state, &instance.network)?.number;
+    let prefix = new.prefix.filter(|prefix| {
+        crate::network::uplink::current(state)
+            .prefixes
+            .contains_key(prefix)
+    });
+    instance.mtu = new.mtu;
+    instance.public_ipv6 =
+        prefix.map(|prefix| prefix.address(network_number, instance.address.into()));
+    network::touch(state, instance.network);
+    instance::store(state, instance);
+    Ok(())
+}
+
+/// Gives the instance its guest's MAC address, if that has the cluster's format and is unused.
+fn restore_mac(state: &mut State, instance: &mut Instance, mac: [u8; 6]) {
+    // The bytes after the first hold the counter that the address was made from.
+    let [_, counter_bytes @ ..] = mac;
+    let counter = counter_bytes
+        .iter()
+        .fold(0, |counter, byte| counter << 8 | u64::from(*byte));
+    let is_unused = state.instances.iter().all(|other| other.mac != mac);
+    if network::mac(counter) == mac && is_unused {
+        instance.mac = mac;
+        state.mac_count = state.mac_count.max(counter);
+    }
+}
+
+/// Keeps the guest running or stopped as it is, unless a spending limit stops it.
+fn follow_power(state: &mut State, mut instance: Instance, is_running: bool) {
+    instance.desired = DesiredState::Stopped;
+    instance.state = InstanceState::Stopped;
+    instance.stage = InstanceStage::None;
+    instance.force = false;
+    instance.reason.clear();
+    if !is_running || instance::power::start(state, instance.clone()).is_err() {
+        instance.state = InstanceState::Stopping;
+        instance::store(state, instance);
+    }
+}
+
+/// Assigns the instance's volumes to its new host, and detaches the local ones that it lacks.
+fn bring_volumes(state: &mut State, command: &AdoptInstance) -> Result<(), Refusal> {
+    let attached: Vec<Volume> = volume::of_instance(state, command.id).cloned().collect();
+    for mut volume in attached {
+        if volume.backend == Backend::Ceph {
+            volume::assign(state, &mut volume, command.node);
+        } else if command.volumes.contains(&volume.id) {
+            place(state, &mut volume, command.node);
+        } else if volume.is_root() {
+            return Err(volume.conflict("is the instance's root volume, and this host lacks it"));
+        } else {
+            volume.attachment = None;
+            volume.next_generation();
+        }
+        volume::store(state, volume);
+    }
+    Ok(())
+}
+
+/// Assigns the volume. Unlike [`volume::assign`], it leaves the former host's copy to the operator.
+fn place(state: &mut State, volume: &mut Volume, node: NodeId) {
+    volume.node = Some(node);
+    volume::assign(state, volume, node);
+    volume.is_filled = true;
+    volume.source = None;
+}
+
+pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<Outcome, Refusal> {
+    let id = command.id;
+    let node = command.node;
+    let disk = Origin::Volume(id);
+    check_idle(state, node, disk)?;
+    state.atomically(|state| {
+        if let Some(new) = &command.new {
+            if (new.id, new.size) != (id, Some(command.size)) {
+                return Err(Refusal::invalid("volume", "only the adopted one"));
+            }
+            volume::change::create(state, new).map_err(|refusal| final_refusal(disk, refusal))?;
+        }
+        let project = resource::get::<Volume>(state, &id)?.project;
+        let mut volume = volume::change::changeable(state, project, id)?;
+        let is_already_here = volume.node == Some(node) && volume.is_filled;
+        if volume.backend != Backend::Local || is_already_here {
+            return Err(volume.conflict("needs no adoption"));
+        }
+        if volume.node != Some(node) {
+            if volume.is_root() {
+                return Err(volume.conflict("is a root volume; adopt its instance"));
+            }
+            volume.attachment = None;
+        }
+        volume.content = volume.content.or(Some(command.content));
+        volume.size = volume.size.max(command.size);
+        usage::hold(state, id, project, nube_billing::DISK, volume.size.0);
+        place(state, &mut volume, node);
+        volume::store(state, volume);
+        node::review(state, node);
+        Ok(Outcome::Made(id.0))
+    })
+}
+
+/// Makes a host delete its copy of a disk that the state does not place on it.
+pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcome, Refusal> {
+    let DiscardDisk { node, disk, epoch } = *command;
+    check_idle(state, node, disk)?;
+    let host = match disk {
+        Origin::Instance(id) => state.instances.get(&id).map(|instance| instance.node),
+        Origin::Volume(id) => state.volumes.get(&id).and_then(|volume| volume.node),
+    };
+    if host == Some(node) {
+        return Err(refuse(
+            disk,
+            "belongs on this host; its owner can delete it",
+        ));
+    }
+    match disk {
+        Origin::Instance(instance) => {
+            let eviction = Eviction {
+                instance,
+                node,
+                epoch,
+                generation: DISCARDED,
+                vcpus: 0,
+                memory: Mib(0),
+                disk: Mib(0),
+            };
+            state.derived.note_eviction(&eviction);
+            state.evictions.put(eviction);
+            crate::change_log::notify_node(state, node, Some(instance));
+            volume::notify_host(state, node);
+        }
+        Origin::Volume(volume) => {
+            let remnant = Remnant {
+                node,
+                volume,
+                backend: Backend::Local,
+                local_size: Mib(0),
+                destroy: true,
+                generation: DISCARDED,
+            };
+            volume::owe(state, remnant);
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_instance(state: &State, command: &AdoptInstance) -> Option<Note> {
+    let project = state.instances.get(&command.id)?.project;
+    Some(Note::of_instance(
+        "instance.adopt",
+        state,
+        project,
+        command.id,
+    ))
+}
+
+pub(crate) fn note_volume(state: &State, command: &AdoptVolume) -> Option<Note> {
+    let note = Note::about::<Volume>("volume.adopt", state, &command.id);
+    Some(note.in_project(state.volumes.get(&command.id)?.project))
+}
+
+pub(crate) fn note_discard(state: &State, command: &DiscardDisk) -> Note {
+    Note::about::<Node>("node.discard", state, &command.node).detail(command.disk.to_string())
+}

@@ -1,0 +1,44 @@
+//! Holds back what a wrong clock would make irreversible. Cluster time follows the controllers'
+//! clocks after an outage, and a long outage looks the same as clocks that are far ahead. Until the
+//! new time is confirmed, no month closes, no spending limit acts and no instance expires.
+
+use nube_types::TimestampMs;
+
+use crate::billing::books;
+use crate::cluster::event::Note;
+use crate::cluster::version;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+
+/// A longer gap needs a confirmation. A smaller value holds billing after a weekend without NTP,
+/// and a larger one lets a wrong clock use up more credit.
+pub const GAP_MS_MAX: u64 = 24 * 3_600_000;
+
+/// Returns the time before the earliest gap that is not confirmed.
+pub fn unconfirmed_since(state: &State) -> Option<TimestampMs> {
+    books::current(state).unconfirmed_since
+}
+
+/// Moves cluster time to an entry's timestamp.
+pub(crate) fn advance(state: &mut State, to: TimestampMs) {
+    let before = state.time;
+    state.time = before.max(to);
+    if to.since_ms(before) > GAP_MS_MAX
+        && version::current(state) >= version::CONTINUITY
+        && unconfirmed_since(state).is_none()
+    {
+        books::update(state, |books| books.unconfirmed_since = Some(before));
+    }
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+pub(crate) fn confirm(state: &mut State) -> Result<Outcome, Refusal> {
+    if unconfirmed_since(state).is_some() {
+        books::update(state, |books| books.unconfirmed_since = None);
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_confirm(_: &State) -> Note {
+    Note::new("cluster.confirm_clock", Kind::Member, "", "")
+}

@@ -1,0 +1,498 @@
+//! Nodes, the API resource for compute hosts. Agents report the facts, the leader reports liveness,
+//! and usage is derived from the instances placed there.
+
+pub(crate) mod command;
+pub mod overcommit;
+
+use minicbor::{Decode, Encode};
+pub use nube_types::hardware::Accelerator;
+use nube_types::limits::{NODES_MAX, REASON_BYTES_MAX};
+use nube_types::{Labels, Mib, Name, NodeId, ProjectId, TimestampMs, label};
+
+use crate::cluster::trust::{self, Trust};
+use crate::cluster::{event, version};
+use crate::command::{SetNodeLabels, SetNodeReachable};
+use crate::compute::eviction::Eviction;
+use crate::compute::instance::{self, Instance};
+use crate::compute::isolation::Isolation;
+use crate::network::{network, overlay};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::reason::Reason;
+use crate::resource;
+use crate::state::State;
+use crate::table::Record;
+
+/// Limit on the unknown objects that are stored per host.
+const UNKNOWN_LISTED_MAX: usize = 20;
+/// Limit on the drivers that a host may report; only a few exist.
+const DRIVERS_MAX: usize = 16;
+
+/// What an agent reports about its host.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct NodeFacts {
+    /// The id comes from the agent's certificate.
+    #[n(0)]
+    pub id: NodeId,
+    /// The name is unique in the cluster.
+    #[n(1)]
+    pub name: Name,
+    /// Failure domain.
+    #[n(2)]
+    pub zone: String,
+    /// The epoch increases with each start of the agent.
+    #[n(3)]
+    pub agent_epoch: u64,
+    /// Changes with each boot of the host.
+    #[n(4)]
+    pub boot_id: String,
+    #[n(5)]
+    pub agent_version: String,
+    /// The version of QEMU.
+    #[n(6)]
+    pub hypervisor_version: String,
+    #[n(7)]
+    pub kernel_version: String,
+    /// Cores for guests.
+    #[n(8)]
+    pub vcpus: u32,
+    /// 400 = four virtual CPUs per core.
+    #[n(9)]
+    pub vcpu_overcommit_percent: u32,
+    /// The memory for guests.
+    #[n(10)]
+    pub memory: Mib,
+    /// The disk space for guests.
+    #[n(11)]
+    pub disk: Mib,
+    #[n(12)]
+    pub accelerator: Accelerator,
+    /// Why no better accelerator is available.
+    #[n(13)]
+    pub accelerator_reason: String,
+    /// The isolation that its VMs get.
+    #[n(14)]
+    pub isolation: Isolation,
+    /// For example `qemu`.
+    #[n(15)]
+    pub drivers: Vec<String>,
+    /// Checked labels.
+    #[n(16)]
+    pub labels: Labels,
+    /// Objects on the host that the agent cannot account for.
+    #[n(17)]
+    pub unknown: Vec<String>,
+    /// IPv4 address to which other hosts send overlay traffic.
+    #[n(18)]
+    pub overlay_address: Option<u32>,
+    /// The public key that authenticates its overlay traffic; see `overlay.rs`.
+    #[cbor(n(19), with = "minicbor::bytes")]
+    pub overlay_key: Option<[u8; 32]>,
+    /// The key that will replace `overlay_key`.
+    #[cbor(n(20), with = "minicbor::bytes")]
+    pub overlay_key_next: Option<[u8; 32]>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Node {
+    /// The facts as the agent has reported them, limited by `trust`.
+    #[n(0)]
+    pub facts: NodeFacts,
+    /// The leader is in contact with its agent.
+    #[n(1)]
+    pub reachable: bool,
+    /// An operator took it out of placement.
+    #[n(2)]
+    pub drained: bool,
+    /// The last committed heartbeat.
+    #[n(3)]
+    pub last_seen: TimestampMs,
+    /// Sequence number of the last accepted report in `facts.agent_epoch`.
+    #[n(4)]
+    pub last_sequence: u64,
+    /// Log index of the last change.
+    #[n(5)]
+    pub revision: u64,
+    /// When it last became reachable. Deadlines do not run while it is unreachable.
+    #[n(6)]
+    pub reachable_since: TimestampMs,
+    /// Its agent reconnected with less capacity than is reserved, or its overcommit was lowered.
+    /// True exactly while reservations exceed the capacity.
+    #[n(7)]
+    pub oversold: bool,
+    /// The labels that operators have set. They override the agent's.
+    #[n(8)]
+    pub operator_labels: Option<Labels>,
+    /// How often it was fenced (see `eviction.rs`).
+    #[n(9)]
+    pub fence_epoch: u64,
+    /// Fenced, and its agent has not reconnected since.
+    #[n(10)]
+    pub fenced: bool,
+    #[n(11)]
+    pub trust: Trust,
+    #[n(12)]
+    pub overcommit: Option<overcommit::Overcommit>,
+    /// The memory that its sleeping VMs have freed. `None` stands for 0.
+    #[n(13)]
+    pub freed_memory: Option<Mib>,
+}
+
+impl Record for Node {
+    type Key = NodeId;
+    fn key(&self) -> NodeId {
+        self.facts.id
+    }
+}
+
+impl crate::Resource for Node {
+    const KIND: Kind = Kind::Node;
+    fn project(&self) -> Option<ProjectId> {
+        None
+    }
+    fn name(&self) -> &str {
+        self.facts.name.as_str()
+    }
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+    /// Skips removed hosts, whose names may be reused.
+    fn by_name<'a>(state: &'a State, _: Option<ProjectId>, name: &str) -> Option<&'a Self> {
+        state.hosts().find(|node| node.facts.name.as_str() == name)
+    }
+}
+
+/// What instances, local volumes and moves reserve on a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct NodeUse {
+    pub instances: u32,
+    pub vcpus: u32,
+    pub memory: Mib,
+    pub disk: Mib,
+    /// Pending evictions. Their sizes are in the sums above, but they do not count as `instances`.
+    pub evictions: u32,
+}
+
+impl NodeUse {
+    /// The sum or the difference. It saturates, because a damaged snapshot must end in an error.
+    pub(crate) fn with(self, other: Self, is_added: bool) -> Self {
+        let combine_u32 = if is_added {
+            u32::saturating_add
+        } else {
+            u32::saturating_sub
+        };
+        let combine_u64 = if is_added {
+            u64::saturating_add
+        } else {
+            u64::saturating_sub
+        };
+        Self {
+            instances: combine_u32(self.instances, other.instances),
+            vcpus: combine_u32(self.vcpus, other.vcpus),
+            memory: Mib(combine_u64(self.memory.0, other.memory.0)),
+            disk: Mib(combine_u64(self.disk.0, other.disk.0)),
+            evictions: combine_u32(self.evictions, other.evictions),
+        }
+    }
+
+    pub(crate) fn of_instance(instance: &Instance) -> Self {
+        let reserved = instance.reserved();
+        Self {
+            instances: 1,
+            vcpus: reserved.vcpus,
+            memory: reserved.memory,
+            disk: reserved.disk,
+            evictions: 0,
+        }
+    }
+
+    pub(crate) fn of_eviction(eviction: &Eviction) -> Self {
+        Self {
+            instances: 0,
+            vcpus: eviction.vcpus,
+            memory: eviction.memory,
+            disk: eviction.disk,
+            evictions: 1,
+        }
+    }
+}
+
+impl Node {
+    pub(crate) fn new(facts: NodeFacts, now: TimestampMs) -> Self {
+        Self {
+            facts,
+            reachable: false,
+            drained: false,
+            last_seen: now,
+            last_sequence: 0,
+            revision: 0,
+            reachable_since: now,
+            oversold: false,
+            operator_labels: None,
+            fence_epoch: 0,
+            fenced: false,
+            trust: Trust::default(),
+            overcommit: None,
+            freed_memory: None,
+        }
+    }
+
+    /// The agent's labels, overridden by the operators'.
+    pub fn labels(&self) -> Labels {
+        let mut labels = self.facts.labels.clone();
+        labels.extend(self.operator_labels.clone().unwrap_or_default());
+        labels
+    }
+
+    /// Returns whether more is reserved than the host offers.
+    pub fn exceeded_by(&self, used: &NodeUse) -> bool {
+        u64::from(used.vcpus) > self.vcpus_promised_max()
+            || used.memory > self.memory_promised_max()
+            || used.disk > self.disk_promised_max()
+    }
+
+    /// Records a heartbeat. It is ignored until a restarted agent's first report, because guests
+    /// that exited in between must be dated by the earlier heartbeat (see `observe`).
+    pub(crate) fn prove(&mut self, at: TimestampMs) {
+        if self.last_sequence > 0 {
+            self.last_seen = self.last_seen.max(at);
+        }
+    }
+
+    fn update_reachability(&mut self, reachable: bool, now: TimestampMs) {
+        if reachable {
+            if !self.reachable {
+                self.reachable_since = now;
+            }
+            // Instances that were not replaced yet belong to this host again. Replacing them needs
+            // a new fence.
+            self.fenced = false;
+        }
+        self.reachable = reachable;
+    }
+
+    /// Returns why these sizes do not fit on top of what is used; `None` when they do.
+    pub fn misfit(&self, used: &NodeUse, vcpus: u32, memory: Mib, disk: Mib) -> Option<String> {
+        if !self.reachable {
+            return Some("its agent does not answer".to_owned());
+        }
+        if self.drained {
+            return Some("it is drained".to_owned());
+        }
+        if used.evictions > 0 {
+            let count = used.evictions;
+            return Some(format!("it must first clean up {count} evicted instances"));
+        }
+        let resources = [
+            (
+                "vcpus",
+                u64::from(vcpus),
+                u64::from(used.vcpus),
+                self.vcpus_promised_max(),
+            ),
+            (
+                "memory MiB",
+                memory.0,
+                used.memory.0,
+                self.memory_promised_max().0,
+            ),
+            ("disk MiB", disk.0, used.disk.0, self.disk_promised_max().0),
+        ];
+        resources
+            .into_iter()
+            .find_map(|(resource, needed, reserved, total)| {
+                let free = total.saturating_sub(reserved);
+                (needed > free)
+                    .then(|| format!("{resource}: needs {needed}, {free} of {total} free"))
+            })
+    }
+}
+
+pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, Refusal> {
+    let others = state.hosts().filter(|node| node.facts.id != facts.id);
+    resource::check_name(others, &facts.name)?;
+    label::check_node(&facts.labels).map_err(|rule| Refusal::invalid("labels", rule))?;
+    let mut node = match state.nodes.get(&facts.id) {
+        // A stale handshake from an agent that has restarted since.
+        Some(existing) if existing.facts.agent_epoch > facts.agent_epoch => {
+            return Ok(Outcome::Done);
+        }
+        // Keep `last_seen`: guests that are found dead after a restart were last seen running by
+        // the previous agent.
+        Some(existing) => existing.clone(),
+        None => new_node(state, facts)?,
+    };
+    if node.trust.gone {
+        let why = "it was removed permanently; join it again as a new host".to_owned();
+        return Err(Refusal::Fence {
+            node: facts.id,
+            why,
+        });
+    }
+    if node.facts.agent_epoch < facts.agent_epoch {
+        node.last_sequence = 0;
+    }
+    let was_reachable = node.reachable;
+    trust::learn(&mut node, facts);
+    let believed = trust::believed(state, Some(&node), bounded_facts(facts));
+    overlay::note_conflict(state, facts, &believed);
+    overlay::settle(state, &node.facts, &believed);
+    node.facts = believed;
+    node.update_reachability(true, state.time);
+    if !was_reachable {
+        network::touch_targets(state, facts.id);
+    }
+    node.oversold = node.exceeded_by(&state.node_use(facts.id));
+    node.revision = state.index;
+    state.placement_revision = state.index;
+    state.nodes.put(node);
+    crate::network::uplink::follow_hosts(state);
+    Ok(Outcome::Done)
+}
+
+fn new_node(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
+    resource::check_room("nodes", state.nodes.len(), NODES_MAX)?;
+    // Its overlay claims are not checked yet.
+    Ok(Node::new(overlay::without(facts.clone()), state.time))
+}
+
+/// Truncates an agent's texts, which are only displayed.
+fn bounded_facts(facts: &NodeFacts) -> NodeFacts {
+    NodeFacts {
+        zone: bounded(&facts.zone),
+        boot_id: bounded(&facts.boot_id),
+        agent_version: bounded(&facts.agent_version),
+        hypervisor_version: bounded(&facts.hypervisor_version),
+        kernel_version: bounded(&facts.kernel_version),
+        accelerator_reason: bounded(&facts.accelerator_reason),
+        drivers: facts
+            .drivers
+            .iter()
+            .take(DRIVERS_MAX)
+            .map(|name| bounded(name))
+            .collect(),
+        unknown: bounded_unknown(&facts.unknown),
+        ..facts.clone()
+    }
+}
+
+pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
+    unknown
+        .iter()
+        .take(UNKNOWN_LISTED_MAX)
+        .map(|text| bounded(text))
+        .collect()
+}
+
+/// Clears `oversold` if the host fits again, after a reservation has shrunk or ended.
+pub(crate) fn settle(state: &mut State, id: NodeId) {
+    let used = state.node_use(id);
+    let fits_again = |node: &Node| node.oversold && !node.exceeded_by(&used);
+    if state.nodes.get(&id).is_some_and(fits_again) {
+        let index = state.index;
+        state.nodes.update(&id, |node| {
+            node.oversold = false;
+            node.revision = index;
+        });
+        state.placement_revision = index;
+    }
+}
+
+/// Sets or clears `oversold`, whereas [`settle`] only clears it.
+pub(crate) fn review(state: &mut State, id: NodeId) {
+    let used = state.node_use(id);
+    let index = state.index;
+    if state
+        .nodes
+        .get(&id)
+        .is_some_and(|node| node.oversold != node.exceeded_by(&used))
+    {
+        state.nodes.update(&id, |node| {
+            node.oversold = !node.oversold;
+            node.revision = index;
+        });
+    }
+}
+
+pub(crate) fn set_reachable(
+    state: &mut State,
+    command: &SetNodeReachable,
+) -> Result<Outcome, Refusal> {
+    let index = state.index;
+    let time = state.time;
+    let mut name_if_changed = None;
+    let exists = state.nodes.update(&command.node, |node| {
+        if node.reachable != command.reachable {
+            name_if_changed = Some(node.facts.name.to_string());
+        }
+        node.update_reachability(command.reachable, time);
+        node.prove(command.last_seen.min(time));
+        node.revision = index;
+    });
+    if !exists {
+        return Err(resource::absent::<Node>(&command.node));
+    }
+    if let Some(name) = name_if_changed {
+        state.placement_revision = index;
+        let reason = if command.reachable {
+            Reason::NodeReachable
+        } else {
+            Reason::NodeUnreachable
+        };
+        network::touch_targets(state, command.node);
+        crate::network::uplink::follow_hosts(state);
+        event::note_node(state, command.node.to_string(), name, reason);
+    }
+    if !command.reachable {
+        crate::billing::overrun::lose_host(state, command.node);
+        instance::lifecycle::finish_deletes_without_host(state, command.node);
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_drained(
+    state: &mut State,
+    node: NodeId,
+    drained: bool,
+) -> Result<Outcome, Refusal> {
+    // A removed host may still count as reachable. Only its drain keeps new instances away.
+    let is_removed = state.nodes.get(&node).is_some_and(|node| node.trust.gone);
+    if is_removed && !drained && version::current(state) >= version::CONTINUITY {
+        return Err(resource::absent::<Node>(&node));
+    }
+    let index = state.index;
+    let exists = state.nodes.update(&node, |node| {
+        if node.drained != drained {
+            node.drained = drained;
+            node.revision = index;
+        }
+    });
+    if !exists {
+        return Err(resource::absent::<Node>(&node));
+    }
+    state.placement_revision = index;
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<Outcome, Refusal> {
+    let mut node = resource::get::<Node>(state, &command.node)?.clone();
+    let mut labels = node.operator_labels.unwrap_or_default();
+    for key in &command.remove {
+        labels.remove(key);
+    }
+    labels.extend(command.set.clone());
+    label::check_node(&labels).map_err(|rule| Refusal::invalid("labels", rule))?;
+    node.operator_labels = Some(labels);
+    node.revision = state.index;
+    state.nodes.put(node);
+    state.placement_revision = state.index;
+    Ok(Outcome::Done)
+}
+
+/// Truncates a text to `REASON_BYTES_MAX` at a character boundary.
+pub(crate) fn bounded(text: &str) -> String {
+    let mut end = text.len().min(REASON_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}

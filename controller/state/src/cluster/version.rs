@@ -1,0 +1,272 @@
+//! The cluster version: which log entries every controller can apply. A controller stops at
+//! an entry that it does not know, so none is proposed before all of them support it.
+//!
+//! | version | enables |
+//! |---|---|
+//! | 0 | everything in storage format 3 as first released |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
+//! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks; the uplink, exposed ports and bandwidth limits; NAT gateways, ACLs, prefix lists, launch templates, settings for AWS tools, instances' behavior, volumes of a launch, and backups of unused volumes; sleep |
+//! | 3 | hardware version 3, types without nesting, and imports that keep their interface's name; what ends with a role or a password; reset of one-time codes; ACME bindings and postponed orders; metered streams; sleep prices of new container types; approval of buyers at a change of the seller; last admins; notices of withdrawn images; members that wait out a limit; networks that restrict DNS; a sleep until woken that lasts through a cold move or a restart |
+
+use minicbor::{Decode, Encode};
+use nube_billing::party::Party;
+use nube_types::limits::LABELS_MAX;
+
+use crate::billing::archive::Dropped;
+use crate::cluster::event::Note;
+use crate::command::{Command, LaunchInstances, RegisterImage};
+use crate::compute::instance::InstanceStage;
+use crate::identity::person::change::ChangePerson;
+use crate::network::security_group::{Only, Peer, SecurityRule};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::site::site::{OrderStep, Setting};
+use crate::state::State;
+use crate::storage::image::Datasource;
+
+/// The highest version that this program supports.
+pub const MAX: u32 = 3;
+/// The version that enables [`InstanceStage::Paused`].
+pub const PAUSED: u32 = 1;
+/// The version that enables [`crate::storage::image::Hints`].
+pub const IMAGE_HINTS: u32 = 1;
+/// The version that enables logouts. No session starts before it.
+pub const SESSIONS: u32 = 1;
+
+/// The version that enables billing, and keeps the names of deleted resources for bills.
+pub const BILLING: u32 = 1;
+/// The version that enables [`crate::compute::hardware`].
+pub const HARDWARE: u32 = 2;
+/// The version of the rules that carry an instance through a move, a backup, a restore, a wrong
+/// clock or the withdrawal of its image.
+pub const CONTINUITY: u32 = 2;
+/// The version of the rules that count everything a tenant uses, and of the newer invoice rules.
+pub const ACCOUNTING: u32 = 2;
+/// The version that enables [`crate::network::uplink`].
+pub const UPLINK: u32 = 2;
+/// The version that enables what AWS tools need.
+pub const TOOLS: u32 = 2;
+/// The version that enables [`crate::compute::instance::sleep`].
+pub const SLEEP: u32 = 2;
+/// The version of the commands and rules that are new in 0.4.0.
+pub const V3: u32 = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RaiseClusterVersion {
+    #[n(0)]
+    pub version: u32,
+}
+
+/// Returns the cluster's current version.
+pub fn current(state: &State) -> u32 {
+    state
+        .cluster
+        .and_then(|cluster| cluster.version)
+        .unwrap_or(0)
+}
+
+/// Returns the lowest version in which a command may enter the log.
+pub fn needed(command: &Command) -> u32 {
+    command.since().max(needed_by_fields(command))
+}
+
+/// Returns the highest version that a value in the command needs. An older controller would fail to
+/// decode such a value, or ignore it. The arms of higher versions come first.
+fn needed_by_fields(command: &Command) -> u32 {
+    match command {
+        _ if has_fields_of_version_3(command) => V3,
+        Command::Labeled(labeled)
+            if labeled
+                .labels
+                .iter()
+                .any(|(kind, _)| *kind == Kind::Project) =>
+        {
+            needed(&labeled.command).max(2)
+        }
+        Command::Labeled(labeled) => needed(&labeled.command),
+        _ if has_hardware(command) => HARDWARE,
+        _ if has_uplink(command) => UPLINK,
+        _ if is_for_tools(command) => TOOLS,
+        _ if has_sleep(command) => SLEEP,
+        _ if takes_all_disks(command) => CONTINUITY,
+        _ if has_accounting(command) => ACCOUNTING,
+        Command::LaunchInstances(launch) if launch.options.is_some() => 1,
+        Command::LaunchInstances(launch) if launch.labels.len() > LABELS_MAX => 1,
+        Command::CreateNetwork(network) if network.without_subnet => 1,
+        Command::CreateSubnet(subnet) if subnet.zone.is_some() || subnet.public_addresses => 1,
+        Command::CreateSecurityGroup(group)
+            if group.network.is_some() || group.description.is_some() =>
+        {
+            1
+        }
+        Command::AddSecurityRule(addition)
+            if addition.rule.only.is_some() || addition.rule.description.is_some() =>
+        {
+            1
+        }
+        Command::ImportSshKey(key) if key.allow_duplicate => 1,
+        // Version 0 applies the rules for hosts' labels to these too.
+        Command::CreateLoadBalancer(balancer)
+            if nube_types::label::check_node(&balancer.target_labels).is_err() =>
+        {
+            1
+        }
+        Command::RegisterImage(image) if image.layer.is_some() => 1,
+        Command::CreateSnapshot(snapshot) if snapshot.image.layer.is_some() => 1,
+        Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
+        Command::ReportInstances(report)
+            if report
+                .observed
+                .iter()
+                .any(|observed| observed.failed_generation.is_some()) =>
+        {
+            CONTINUITY
+        }
+        Command::ReportInstances(report) => {
+            let mut stages = report.observed.iter().map(|observed| observed.stage);
+            if stages.any(|stage| stage == InstanceStage::Paused) {
+                PAUSED
+            } else {
+                0
+            }
+        }
+        _ => 0,
+    }
+}
+
+fn has_fields_of_version_3(command: &Command) -> bool {
+    let keeps_name =
+        |image: &RegisterImage| image.hints.is_some_and(|hints| hints.keeps_interface_name);
+    match command {
+        Command::CreateInstanceType(size, _) => size.without_nesting,
+        Command::CreateNetwork(network) => network.restrict_dns,
+        Command::RotateAccessKey(_, _, rotated_by) => rotated_by.is_some(),
+        Command::ChangePerson(_, change) => *change == ChangePerson::ResetCodes,
+        Command::UpdateSite(settings) => settings
+            .iter()
+            .any(|setting| matches!(setting, Setting::AcmeBinding(_))),
+        Command::RecordOrder(order) => matches!(order.step, OrderStep::Postponed(..)),
+        Command::RegisterImage(image) => keeps_name(image),
+        Command::CreateSnapshot(snapshot) => keeps_name(&snapshot.image),
+        _ => false,
+    }
+}
+
+fn has_accounting(command: &Command) -> bool {
+    let has_new_fields = |party: &Party| !party.endpoint.is_empty() || !party.phone.is_empty();
+    match command {
+        Command::SetSeller(seller) => has_new_fields(&seller.party) || !seller.iban.is_empty(),
+        Command::SetBuyer(_, buyer) => has_new_fields(buyer),
+        Command::CreateInstanceType(instance_type, _) => instance_type.disk_limits.is_some(),
+        Command::ArchiveRows(archive) => matches!(archive.dropped, Dropped::Invoices { .. }),
+        _ => false,
+    }
+}
+
+fn has_uplink(command: &Command) -> bool {
+    match command {
+        Command::LaunchInstances(launch) => launch.expose.is_some(),
+        Command::LaunchWithVolumes(with_volumes) => with_volumes.launch.expose.is_some(),
+        Command::CreateInstanceType(instance_type, _) => instance_type.bandwidth_mbit.is_some(),
+        Command::CreateProject(project) => project
+            .quota
+            .is_some_and(|quota| quota.exposed_ports.is_some()),
+        Command::OnboardProject(onboarding) => onboarding
+            .project
+            .quota
+            .is_some_and(|quota| quota.exposed_ports.is_some()),
+        Command::SetProjectQuota(_, quota) => quota.exposed_ports.is_some(),
+        Command::SetLabels(labels) => labels.kind == Kind::ExposedPort,
+        _ => false,
+    }
+}
+
+fn is_for_tools(command: &Command) -> bool {
+    let uses_launch_fields = |launch: &LaunchInstances| {
+        launch.new_volumes.is_some()
+            || launch
+                .options
+                .is_some_and(|options| options.behavior.is_some())
+    };
+    let uses_rule_fields = |rule: &SecurityRule| {
+        matches!(rule.peer, Peer::List(_)) || matches!(rule.only, Some(Only::Icmpv4(..)))
+    };
+    match command {
+        Command::LaunchInstances(launch) => uses_launch_fields(launch),
+        Command::LaunchWithVolumes(with_volumes) => uses_launch_fields(&with_volumes.launch),
+        Command::UpdateInstance(update) => update.behavior.is_some(),
+        Command::ResizeInstance(resize) => resize.keeps_disk,
+        Command::UpdateVolume(update) => update.is_bound.is_some(),
+        Command::AddSecurityRule(addition) => uses_rule_fields(&addition.rule),
+        Command::ChangeSecurityRules(change) => change.rules().any(uses_rule_fields),
+        Command::CreateScalingGroup(group) => group.template.extras.is_some(),
+        Command::UpdateScalingGroup(update) => update.template.is_some(),
+        Command::SetLabels(labels) => labels.kind >= Kind::NatGateway,
+        _ => false,
+    }
+}
+
+fn has_sleep(command: &Command) -> bool {
+    match command {
+        Command::LaunchInstances(launch) => launch.sleep_policy.is_some(),
+        Command::LaunchWithVolumes(with_volumes) => with_volumes.launch.sleep_policy.is_some(),
+        Command::UpdateInstance(update) => update.sleep_policy.is_some(),
+        Command::SetNodeOvercommit(_, overcommit) => overcommit.sleeping.is_some(),
+        _ => false,
+    }
+}
+
+fn takes_all_disks(command: &Command) -> bool {
+    match command {
+        Command::StartBackup(backup) => backup.all_disks,
+        Command::SetBackupSchedule(schedule) => schedule.all_disks,
+        _ => false,
+    }
+}
+
+fn has_hardware(command: &Command) -> bool {
+    let chooses_devices = |launch: &LaunchInstances| {
+        launch
+            .options
+            .is_some_and(|options| options.devices.is_some())
+    };
+    let has_boot_settings =
+        |image: &RegisterImage| image.boot.is_some() || image.datasource == Datasource::ConfigDrive;
+    match command {
+        Command::LaunchInstances(launch) => chooses_devices(launch),
+        Command::LaunchWithVolumes(with_volumes) => chooses_devices(&with_volumes.launch),
+        Command::UpdateInstance(update) => update.hardware.is_some(),
+        Command::RegisterImage(image) => has_boot_settings(image),
+        Command::CreateSnapshot(snapshot) => has_boot_settings(&snapshot.image),
+        Command::AnnounceBackup(_, files) => files.boot.is_some(),
+        Command::ReportStorage(report) => {
+            let mut volumes = report.volumes.iter();
+            volumes.any(|volume| {
+                volume.awaits_start || volume.uefi_variables.is_some() || volume.tpm_state.is_some()
+            })
+        }
+        _ => false,
+    }
+}
+
+pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<Outcome, Refusal> {
+    if current(state) < BILLING && command.version >= BILLING {
+        crate::billing::closing::hold_past_months(state);
+    }
+    if current(state) < ACCOUNTING && command.version >= ACCOUNTING {
+        crate::storage::kept::review_all(state);
+    }
+    if command.version > current(state)
+        && let Some(cluster) = &mut state.cluster
+    {
+        cluster.version = Some(command.version);
+        crate::billing::usage::meter_storage(state);
+        if command.version == TOOLS {
+            crate::storage::volume::host::review_restore(state);
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note(_: &State, command: &RaiseClusterVersion) -> Note {
+    Note::new("cluster.upgrade", Kind::Member, "", "").detail(command.version.to_string())
+}

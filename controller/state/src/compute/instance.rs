@@ -1,0 +1,494 @@
+//! The instance record and its states. `launch` creates instances, `power` changes their desired
+//! state, `observe` applies agents' reports, `resize`, `update`, `keys` and `rebuild` change them,
+//! and `lifecycle` enforces deadlines and finishes deletes.
+//!
+//! ```text
+//!            launch
+//!              │            report            report
+//!              ▼
+//!           pending ──────► starting ──────► running ──┐ stop, power-off
+//!              ▲                │  │            │       ▼
+//!              │ start          │  └─► failed ◄─┘    stopping ──► stopped
+//!              └────────────────┴──────────┴────────────┴────────────┘
+//!   any state ── delete ──► deleting ── report, or host unreachable ──► deleted
+//! ```
+
+pub mod behavior;
+pub(crate) mod command;
+pub mod keys;
+pub mod launch;
+pub mod lifecycle;
+pub mod media;
+pub mod observe;
+pub mod pinned;
+pub mod power;
+pub mod rebuild;
+pub mod resize;
+pub mod sleep;
+mod state;
+pub mod update;
+
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+
+use minicbor::{Decode, Encode};
+use nube_types::hardware::Hardware;
+use nube_types::net::{self, PublicPrefix};
+use nube_types::{
+    ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, PlacementEpoch, ProjectId,
+    ScalingGroupId, SecurityGroupId, SshKeyId, TimestampMs,
+};
+
+use crate::change_log::notify_node;
+use crate::cluster::operation::moves;
+use crate::compute::instance_type::InstanceType;
+use crate::compute::placement::HostNeeds;
+use crate::identity::project::ProjectUse;
+use crate::network::uplink::{self, Entry};
+use crate::network::{load_balancer, network, security_group};
+use crate::outcome::Kind;
+use crate::outcome::Refusal;
+use crate::reference::{OnDelete, Reference};
+use crate::resource;
+use crate::resource::owned_resource;
+use crate::state::{Derived, State};
+
+pub use state::{DesiredState, InstanceStage, InstanceState};
+
+/// What happens to an instance whose host is lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum HostFailurePolicy {
+    /// It waits for its host, and for its disk there.
+    #[default]
+    #[n(0)]
+    Keep,
+    /// It runs only under a lease. Once that has certainly expired, it starts on another host with
+    /// a new disk.
+    #[n(1)]
+    Replace,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Instance {
+    #[n(0)]
+    pub id: InstanceId,
+    #[n(1)]
+    pub project: ProjectId,
+    /// The name is unique among the project's undeleted instances. It is also the guest's host
+    /// name.
+    #[n(2)]
+    pub name: Name,
+    /// The type's name is also the resource name in the price book.
+    #[n(3)]
+    pub instance_type: String,
+    #[n(4)]
+    pub image: ImageId,
+    #[n(5)]
+    pub desired: DesiredState,
+    #[n(6)]
+    pub state: InstanceState,
+    #[n(7)]
+    pub stage: InstanceStage,
+    /// Human-readable reason for the state.
+    #[n(8)]
+    pub reason: String,
+    #[n(9)]
+    pub vcpus: u32,
+    #[n(10)]
+    pub memory: Mib,
+    /// The disk is at least as large as that of its type, unless a resize has kept it.
+    #[n(11)]
+    pub disk: Mib,
+    #[n(12)]
+    pub node: NodeId,
+    /// The epoch increases with each placement.
+    #[n(13)]
+    pub epoch: PlacementEpoch,
+    #[n(14)]
+    pub network: NetworkId,
+    /// IPv4 address in `network`.
+    #[n(15)]
+    pub address: u32,
+    /// The address comes from a counter, so it is never used twice.
+    #[cbor(n(16), with = "minicbor::bytes")]
+    pub mac: [u8; 6],
+    /// The id of each of `authorized_keys`.
+    #[n(17)]
+    pub ssh_keys: Vec<SshKeyId>,
+    /// OpenSSH lines: guests keep keys that are deleted later.
+    #[n(18)]
+    pub authorized_keys: Vec<String>,
+    /// The guest's SSH host key, known before it boots.
+    #[n(19)]
+    pub ssh_host_public_key: String,
+    /// The user-data is encrypted, and is decrypted only for its host.
+    #[cbor(n(20), with = "minicbor::bytes")]
+    pub user_data_sealed: Vec<u8>,
+    #[n(21)]
+    pub labels: Labels,
+    #[n(22)]
+    pub created_at: TimestampMs,
+    /// When `state` last changed; deadlines count from here.
+    #[n(23)]
+    pub state_changed_at: TimestampMs,
+    /// The generation increases with each change of the desired state.
+    #[n(24)]
+    pub generation: u64,
+    /// The newest generation that the host has applied.
+    #[n(25)]
+    pub applied_generation: u64,
+    /// Reboots requested so far.
+    #[n(26)]
+    pub reboot_count: u64,
+    /// Skip the graceful shutdown for the current generation.
+    #[n(27)]
+    pub force: bool,
+    /// Billed runs so far; the newest may be open.
+    #[n(28)]
+    pub runs: u32,
+    /// Deleted, and the host has not confirmed that nothing is left: address
+    /// and capacity stay reserved.
+    #[n(29)]
+    pub host_owes_cleanup: bool,
+    /// Log index of the last change.
+    #[n(30)]
+    pub revision: u64,
+    /// Login user of the image.
+    #[n(31)]
+    pub user: String,
+    #[n(32)]
+    pub on_host_failure: HostFailurePolicy,
+    /// The owner's placement constraints, which apply again when it is replaced.
+    #[n(33)]
+    pub needs: HostNeeds,
+    /// The groups are in id order. An empty list stands for the project's default group.
+    #[n(34)]
+    pub security_groups: Vec<SecurityGroupId>,
+    /// The type that takes effect at the next start or reboot.
+    #[n(35)]
+    pub next_type: Option<InstanceType>,
+    /// It cannot be deleted or rebuilt.
+    #[cbor(n(36), skip_if = "std::ops::Not::not")]
+    pub protected: bool,
+    /// It is deleted at this time. Never set on a protected or deleted instance.
+    #[n(37)]
+    pub expires_at: Option<TimestampMs>,
+    /// `None` while the guest needs only the keys of its launch.
+    #[n(38)]
+    pub key_changes: Option<Box<keys::KeyChanges>>,
+    /// The group that launched it. A deleted instance may outlive the group.
+    #[n(39)]
+    pub scaling_group: Option<ScalingGroupId>,
+    /// `None` for version 1 and for containers.
+    #[n(40)]
+    pub hardware: Option<Hardware>,
+    /// The size of its image on its host. `None` if its disk predates cluster version 2.
+    #[n(41)]
+    pub pinned: Option<Mib>,
+    /// Once it is set, it stays, so that the host also learns of an ejected disc.
+    #[n(42)]
+    pub media: Option<Box<media::Media>>,
+    /// How often a Windows VM has got a new disk. `None` for 0.
+    #[n(43)]
+    pub disk_generation: Option<u32>,
+    /// The MTU is fixed at the launch, because guests write it into their configuration. `None`
+    /// stands for 1370.
+    #[n(44)]
+    pub mtu: Option<u32>,
+    /// Takes the place of its unique local address. Fixed at the launch.
+    #[n(45)]
+    pub public_ipv6: Option<Ipv6Addr>,
+    #[n(46)]
+    pub behavior: Option<behavior::Behavior>,
+    /// Its last start after a stop.
+    #[n(47)]
+    pub started_at: Option<TimestampMs>,
+    /// Once it is set, it stays, because the host's journal continues from it.
+    #[n(48)]
+    pub sleep: Option<Box<sleep::Sleep>>,
+}
+
+owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
+
+fn references(instance: &Instance) -> Vec<Reference> {
+    let mut references = Vec::new();
+    if instance.state != InstanceState::Deleted {
+        let images = BTreeSet::from_iter(instance.images().map(|(id, _)| id.0));
+        references.extend(
+            images
+                .into_iter()
+                .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id)),
+        );
+    }
+    // A deleted instance keeps its port until its host has removed it.
+    if instance.holds_place() {
+        references.push(OnDelete::Blocks.reference_to(Kind::Network, instance.network.0));
+        let groups = instance.security_groups.iter();
+        references
+            .extend(groups.map(|id| OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0)));
+    }
+    let group = instance
+        .scaling_group
+        .filter(|_| instance.desired != DesiredState::Deleted);
+    references.extend(group.map(|id| OnDelete::Ends.reference_to(Kind::ScalingGroup, id.0)));
+    let keys = instance.ssh_keys.iter();
+    references.extend(keys.map(|id| OnDelete::Outlives.reference_to(Kind::SshKey, id.0)));
+    references
+}
+
+/// A deleted instance that awaits cleanup uses no quota, but still holds an address in the
+/// project's network.
+fn takes(instance: &Instance) -> Option<ProjectUse> {
+    let reserved = instance.reserved();
+    let used = match instance.state {
+        InstanceState::Deleted => ProjectUse::default(),
+        _ => ProjectUse {
+            instances: 1,
+            vcpus: reserved.vcpus.into(),
+            memory_mib: reserved.memory.0,
+            disk_mib: reserved.disk.0,
+        },
+    };
+    instance.holds_place().then_some(used)
+}
+
+impl Instance {
+    pub fn mtu(&self) -> u32 {
+        self.mtu.unwrap_or(nube_types::limits::GUEST_MTU)
+    }
+
+    pub fn ipv6(&self) -> Ipv6Addr {
+        self.public_ipv6
+            .unwrap_or(net::address_v6(self.network, self.address.into()))
+    }
+
+    /// Returns the public prefix through which its IPv6 traffic enters, if it has a public address.
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        self.public_ipv6
+            .map(|address| Entry::Prefix(PublicPrefix::containing(address)))
+    }
+
+    pub fn hardware(&self) -> Hardware {
+        self.hardware.unwrap_or_default()
+    }
+
+    /// Sets the hardware. Version 1 is stored as earlier releases store it.
+    pub(crate) fn set_hardware(&mut self, hardware: Hardware) {
+        self.hardware = (hardware != Hardware::default()).then_some(hardware);
+    }
+
+    /// Returns whether its capacity and address are still reserved.
+    pub fn holds_place(&self) -> bool {
+        self.state != InstanceState::Deleted || self.host_owes_cleanup
+    }
+
+    /// Returns whether its last billed run is open.
+    pub fn is_metered(&self, state: &State) -> bool {
+        state
+            .usage
+            .get(&(self.id.into(), self.runs))
+            .is_some_and(nube_billing::UsageInterval::is_open)
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.state == InstanceState::Running && self.stage == InstanceStage::Paused
+    }
+}
+
+pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Instance> {
+    let id = state.derived.names.get(&(project, Name::new(name).ok()?))?;
+    state.instances.get(id)
+}
+
+/// Returns the project's instance with this id, unless its deletion was requested.
+pub(crate) fn living(
+    state: &State,
+    project: ProjectId,
+    id: InstanceId,
+) -> Result<&Instance, Refusal> {
+    let instance: &Instance = resource::owned(state, project, &id)?;
+    if instance.desired == DesiredState::Deleted {
+        return Err(resource::absent::<Instance>(&id));
+    }
+    Ok(instance)
+}
+
+/// Stores an instance and updates every derived index. All changes to instances go through here.
+pub(crate) fn store(state: &mut State, mut instance: Instance) {
+    let before = state.instances.get(&instance.id).cloned();
+    if before.as_ref() == Some(&instance) {
+        return;
+    }
+    let is_new = before.is_none();
+    if before
+        .as_ref()
+        .is_none_or(|before| before.state != instance.state)
+    {
+        instance.state_changed_at = state.time;
+    }
+    // A removed host will never confirm the cleanup.
+    instance.host_owes_cleanup &= !crate::cluster::trust::is_stranded(state, &instance);
+    instance.revision = state.index;
+    if let Some(before) = &before {
+        sleep::follow(state, before, &mut instance);
+    }
+    // Take the old record out of the indexes.
+    let needs_reindexing = !before
+        .as_ref()
+        .is_some_and(|before| Derived::indexes_alike(before, &instance));
+    if let Some(before) = &before {
+        state.derived.index_deadlines(before, false);
+        if needs_reindexing {
+            state.derived.forget_instance(before);
+        }
+    }
+    // Pass the change on to hosts, the ledger, networks, the event log and the scheduler.
+    notify_hosts(state, before.as_ref(), &instance);
+    resize::meter_disk(state, &instance);
+    note_networks(state, before.as_ref(), &instance);
+    crate::cluster::event::note_state(state, before.as_ref(), &instance);
+    let changes_room = changes_reservation(before.as_ref(), &instance);
+    if changes_room {
+        state.placement_revision = state.index;
+    }
+    let released =
+        before.as_ref().is_some_and(|before| before.holds_place()) && !instance.holds_place();
+    if released {
+        network::release(state, instance.network, instance.address);
+    }
+    // Put the new record into the indexes.
+    if is_new {
+        state.derived.owned.insert((instance.project, instance.id));
+    }
+    state.derived.index_deadlines(&instance, true);
+    if needs_reindexing {
+        state.derived.note_instance(&instance);
+    }
+    if changes_room {
+        let records = before.iter().chain([&instance]);
+        records.for_each(|record| crate::cluster::node::settle(state, record.node));
+    }
+    if let Some(before) = &before {
+        crate::cluster::node::overcommit::count_sleeper(state, before, &instance);
+    }
+    // A move that is under way reacts to the change, once the record is stored.
+    let moving = before.filter(|_| moves::of_instance(state, instance.id).is_some());
+    let moving = moving.map(|before| (before, instance.clone()));
+    state.instances.put(instance);
+    if let Some((before, after)) = moving {
+        moves::follow(state, &before, &after);
+    }
+}
+
+/// Returns whether the change affects what the instance reserves, or on which host.
+fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
+    let reservation = |record: &Instance| {
+        let is_deleted = record.state == InstanceState::Deleted;
+        let image = record.pinned.zip(Some(record.image));
+        (
+            record.holds_place(),
+            is_deleted,
+            record.node,
+            record.reserved(),
+            image,
+            record.discs(),
+            record.rescue(),
+        )
+    };
+    before.map(reservation) != Some(reservation(instance))
+}
+
+fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instance) {
+    // A new disk size, disc, name or key does not change the generation, but the host needs it.
+    // The same holds for the hardware and the rescue system of a VM that has failed.
+    let desired_by_host = |record: &Instance| {
+        let keys = record.key_changes.as_ref().map(|keys| keys.version);
+        let contents = (
+            record.disk,
+            keys,
+            record.discs(),
+            record.boot_drive(),
+            record.media.is_some(),
+        );
+        let boot = (record.hardware, record.rescue());
+        (
+            record.generation,
+            record.epoch,
+            record.node,
+            record.holds_place(),
+            contents,
+            boot,
+        )
+    };
+    let is_renamed = before.is_some_and(|before| before.name != instance.name);
+    if is_renamed
+        || before.is_some_and(|before| before.sleep != instance.sleep)
+        || before.map(desired_by_host) != Some(desired_by_host(instance))
+    {
+        for record in before.into_iter().chain([instance]) {
+            notify_node(state, record.node, Some(record.id));
+        }
+    }
+}
+
+/// Notes what the change means for the instance's port, its network's groups and load balancers.
+fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
+    let network = instance.network;
+    // These are the fields that the hosts of the network know about a port.
+    let port = |record: &Instance| {
+        let groups: Vec<_> = security_group::ids_of(record).collect();
+        let bandwidth_limit = state
+            .instance_types
+            .get(&record.instance_type)
+            .and_then(|size| size.bandwidth_mbit);
+        let port = (
+            groups,
+            record.name.clone(),
+            record.node,
+            record.epoch,
+            record.image,
+            record.mac,
+            bandwidth_limit,
+            record.behavior,
+        );
+        record.holds_place().then_some(port)
+    };
+    let old = before.and_then(port);
+    let new = port(instance);
+    if old != new {
+        network::touch_port(state, network, instance.id);
+        let [old, new] = [old, new].map(|port| port.map(|(groups, ..)| groups).unwrap_or_default());
+        // The network as a whole changes when a group gains its first port or loses its last. If
+        // the instance's groups differ, the index counts only the other ports now.
+        let counts = &state.derived.network.group_ports;
+        let is_first_or_last = |id: &SecurityGroupId| {
+            old.contains(id) != new.contains(id) && !counts.contains_key(&(*id, network))
+        };
+        let is_only_user_of_prefix = instance
+            .entry()
+            .is_some_and(|entry| !uplink::uses(state, network, entry));
+        if is_only_user_of_prefix || old.iter().chain(&new).any(is_first_or_last) {
+            network::touch(state, network);
+        }
+    }
+    if network::load_balancers(state, network).next().is_some() {
+        update_load_balancers(state, before, instance);
+    }
+}
+
+/// Passes the change on to the load balancers of the instance's network. A target's health is
+/// forgotten when it is no target any more, or runs as a new process.
+fn update_load_balancers(state: &mut State, before: Option<&Instance>, instance: &Instance) {
+    load_balancer::follow_instance(state, before, instance);
+    if before.is_some_and(|before| before.labels != instance.labels) {
+        load_balancer::forget_former_target(state, instance);
+    }
+    // After a live move, the same process goes on serving.
+    let has_moved_live = before.is_some_and(|before| before.node != instance.node)
+        && instance.state == InstanceState::Running
+        && crate::cluster::version::current(state) >= crate::cluster::version::CONTINUITY;
+    if before.is_some_and(|before| before.epoch != instance.epoch) && !has_moved_live {
+        load_balancer::forget_of_instance(state, instance.network, instance.id);
+    }
+}

@@ -1,0 +1,192 @@
+//! Start, stop, reboot and delete. Requesting the current desired state changes nothing. A delete
+//! is accepted in every state, unless the instance is protected or being backed up, and is final.
+
+use nube_billing::EndReason;
+
+use super::sleep::{self, Request};
+use crate::billing::{budget, ledger, overrun};
+use crate::cluster::operation::moves;
+use crate::cluster::{trust, version};
+use crate::command::{ChangeInstance, PowerAction};
+use crate::compute::instance::{
+    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
+};
+use crate::network::{address, load_balancer};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::reason::Reason;
+use crate::state::State;
+use crate::storage::backup::{Origin, schedule};
+use crate::storage::volume;
+use crate::{label, reference, resource};
+
+pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
+    let id = &command.instance;
+    let instance = resource::owned::<Instance>(state, command.project, id)?.clone();
+    if command.by_name && instance.state == InstanceState::Deleted {
+        return Err(resource::absent::<Instance>(id));
+    }
+    match command.action {
+        PowerAction::Delete => {
+            instance::update::check_unprotected(&instance)?;
+            reference::check_unused(state, &instance)?;
+            delete(state, instance);
+        }
+        _ if instance.desired == DesiredState::Deleted => {
+            return Err(resource::absent::<Instance>(id));
+        }
+        _ if instance.on_host_failure == HostFailurePolicy::Keep
+            && trust::is_stranded(state, &instance) =>
+        {
+            return Err(Refusal::WrongState {
+                name: instance.name,
+                state: "lost with its host".to_owned(),
+                advice: "delete it and launch another".to_owned(),
+            });
+        }
+        PowerAction::Start => {
+            let has_sleep_request = instance
+                .sleep
+                .as_ref()
+                .is_some_and(|sleep| sleep.request != Request::Wake);
+            if !is_started(&instance) {
+                ledger::check_room(state, instance.project)?;
+            } else if instance.is_billed_asleep() || has_sleep_request {
+                // Starting an instance that sleeps wakes it.
+                return sleep::request(state, instance.project, instance.id, Request::Wake);
+            }
+            start(state, instance)?;
+        }
+        PowerAction::Stop => {
+            moves::keep_stopped(state, instance.id);
+            stop(state, instance, command.force, String::new());
+        }
+        PowerAction::Reboot => reboot(state, instance, command.force)?,
+    }
+    // Return the id, so that a retry finds the instance even if its name was reused.
+    Ok(Outcome::Instances(vec![command.instance]))
+}
+
+fn is_started(instance: &Instance) -> bool {
+    instance.desired == DesiredState::Running && instance.state != InstanceState::Failed
+}
+
+pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Refusal> {
+    if is_started(&instance) {
+        return Ok(());
+    }
+    budget::check_limit(state, instance.project)?;
+    // A host that never gets the stop would keep the guest running with its old size.
+    if instance.next_type.is_some()
+        && instance.state == InstanceState::Stopping
+        && version::current(state) >= version::ACCOUNTING
+    {
+        instance.reboot_count += 1;
+    }
+    instance.take_next_type();
+    instance.desired = DesiredState::Running;
+    instance.keep_after_shutdown(state.time);
+    instance.started_at = (version::current(state) >= version::TOOLS).then_some(state.time);
+    instance.generation += 1;
+    instance.force = false;
+    instance.stage = InstanceStage::None;
+    instance.reason.clear();
+    // The state stays `stopping` while the host is still shutting it down.
+    if instance.state != InstanceState::Stopping {
+        instance.state = InstanceState::Pending;
+    }
+    instance::store(state, instance);
+    Ok(())
+}
+
+/// Stops an instance for a spending limit or a suspension. One that was lost with its host is left
+/// alone, so that it keeps that reason.
+pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
+    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
+    if !waits_for_host || !trust::is_stranded(state, &instance) {
+        let reason =
+            match crate::billing::account::get_or_default(state, instance.project).suspension {
+                Some(_) => Reason::Suspended,
+                None => Reason::SpendingLimit,
+            };
+        stop(state, instance, false, reason.to_string());
+    }
+}
+
+pub(crate) fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) {
+    // A forced stop replaces a graceful one that is under way.
+    let is_already_stopping = instance.desired == DesiredState::Stopped
+        && instance.state == InstanceState::Stopping
+        && (instance.force || !force);
+    // A failed stop may be retried.
+    if is_already_stopping || instance.state == InstanceState::Stopped {
+        return;
+    }
+    overrun::begin(state, &instance, EndReason::Stopped);
+    instance.desired = DesiredState::Stopped;
+    instance.generation += 1;
+    instance.force = force;
+    instance.state = InstanceState::Stopping;
+    instance.stage = InstanceStage::None;
+    instance.reason = reason;
+    if trust::is_stranded(state, &instance) {
+        instance::lifecycle::conclude_stop(&mut instance);
+    }
+    instance::store(state, instance);
+}
+
+fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), Refusal> {
+    if instance.state != InstanceState::Running || instance.desired != DesiredState::Running {
+        return Err(Refusal::WrongState {
+            name: instance.name,
+            state: instance.state.word().to_owned(),
+            advice: "only a running instance can be rebooted; start it instead".to_owned(),
+        });
+    }
+    if instance.next_type.is_some() {
+        // The old type's run ends with the old guest. The new type's starts once it is running.
+        ledger::check_room(state, instance.project)?;
+        overrun::begin(state, &instance, EndReason::Stopped);
+        instance.take_next_type();
+        instance.state = InstanceState::Pending;
+        instance.stage = InstanceStage::None;
+    }
+    instance.generation += 1;
+    instance.reboot_count += 1;
+    instance.force = force;
+    instance::store(state, instance);
+    Ok(())
+}
+
+pub(crate) fn delete(state: &mut State, mut instance: Instance) {
+    if instance.desired == DesiredState::Deleted {
+        return;
+    }
+    overrun::begin(state, &instance, EndReason::DeleteRequested);
+    instance.desired = DesiredState::Deleted;
+    instance.expires_at = None;
+    instance.key_changes = None;
+    state.end_membership(&instance);
+    instance.generation += 1;
+    instance.stage = InstanceStage::None;
+    instance.reason.clear();
+    // The project keeps the address, unless it is ephemeral.
+    address::forget_instance(state, instance.id);
+    crate::network::exposed_port::forget_target(state, crate::AddressTarget::Instance(instance.id));
+    label::forget(state, Kind::RootDisk, instance.id.0);
+    label::forget(state, Kind::Port, instance.id.0);
+    load_balancer::forget_target(state, instance.network, instance.id);
+    let reachable = state
+        .nodes
+        .get(&instance.node)
+        .is_some_and(|node| node.reachable);
+    if reachable {
+        instance.state = InstanceState::Deleting;
+    } else {
+        let nothing_left = trust::is_stranded(state, &instance);
+        instance::lifecycle::conclude_delete(&mut instance, nothing_left);
+    }
+    // The instance is stored first, because that aborts a move.
+    instance::store(state, instance.clone());
+    volume::attach::forget_instance(state, &instance);
+    schedule::forget(state, Origin::Instance(instance.id));
+}

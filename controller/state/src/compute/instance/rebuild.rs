@@ -1,0 +1,169 @@
+//! Replaces an instance's disk, for a rebuild or to restore a snapshot. The instance gets a new
+//! placement on the same host, because a new placement starts with a new disk. Hosts, the ledger
+//! and deadlines treat it like any other placement.
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::hardware::Hardware;
+use nube_types::{ImageId, InstanceId, Mib, PlacementEpoch, ProjectId};
+
+use crate::billing::{ledger, overrun, usage};
+use crate::cluster::event::Note;
+use crate::cluster::operation::moves;
+use crate::cluster::{trust, version};
+use crate::compute::hardware;
+use crate::compute::instance::{
+    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, pinned,
+    resize, update,
+};
+use crate::outcome::{Outcome, Refusal};
+use crate::resource;
+use crate::state::State;
+use crate::storage::image::{DiskFormat, Image};
+use crate::storage::{kept, volume};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RebuildInstance {
+    /// Another project's instance is not found.
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub instance: InstanceId,
+    #[n(2)]
+    pub image: ImageId,
+    /// The encrypted user-data. `None` keeps the instance's.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub user_data_sealed: Option<Vec<u8>>,
+}
+
+fn kind(image: &Image) -> &'static str {
+    match image.spec.disk_format {
+        DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => "VM",
+        DiskFormat::Rootfs => "system container",
+        DiskFormat::Application => "application container",
+    }
+}
+
+pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Outcome, Refusal> {
+    let mut instance = instance::living(state, command.project, command.instance)?.clone();
+    instance.keep_after_shutdown(state.time);
+    let current_image = resource::get::<Image>(state, &instance.image)?;
+    let image = state.images.get(&command.image);
+    let image = image.filter(|image| image.id == current_image.id || image.is_for(command.project));
+    let image = image.ok_or_else(|| resource::absent::<Image>(&command.image))?;
+    let name = image.name();
+    let needed = image.spec.memory_min;
+    let next_type = instance.next_type.as_ref();
+    let memory = next_type.map_or(instance.memory, |size| size.memory);
+    if kind(image) != kind(current_image) {
+        let new_kind = kind(image);
+        let current_kind = kind(current_image);
+        let rule = format!("`{name}` is for {new_kind}s; choose an image for {current_kind}s");
+        return Err(Refusal::invalid("image", rule));
+    }
+    if memory < needed {
+        let rule = format!("`{name}` needs {needed} of memory, not {memory}; resize the instance");
+        return Err(Refusal::invalid("image", rule));
+    }
+    if instance.key_changes.is_none() {
+        instance.key_changes = keys::at_launch(state, command.project, image);
+    }
+    if let Some(user_data) = &command.user_data_sealed {
+        instance.user_data_sealed.clone_from(user_data);
+    }
+    replace_disk(state, instance, command.image, "launch another one")
+}
+
+/// Gives the instance a new disk. `advice` ends the refusal if it cannot get one.
+pub(crate) fn replace_disk(
+    state: &mut State,
+    mut instance: Instance,
+    image: ImageId,
+    advice: &str,
+) -> Result<Outcome, Refusal> {
+    update::check_unprotected(&instance)?;
+    moves::check_still(state, &instance)?;
+    volume::attach::check_own_disk(state, &instance)?;
+    let refuse = |state: &str| Refusal::WrongState {
+        name: instance.name.clone(),
+        state: state.to_owned(),
+        advice: advice.to_owned(),
+    };
+    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
+    if waits_for_host && trust::is_stranded(state, &instance) {
+        return Err(refuse("lost with its host"));
+    }
+    let epoch = instance.epoch.0.checked_add(1);
+    let epoch = epoch.ok_or_else(|| refuse("at its last placement"))?;
+    let before = instance.clone();
+    if let Some(image) = state.images.get(&image) {
+        instance.user.clone_from(&image.spec.user);
+        // As after a launch, the disk is at least as large as the image.
+        instance.disk = instance.disk.max(image.disk_min());
+        // The owner may have chosen the devices because the image names none.
+        let keeps_devices = image.id == instance.image && image.devices().is_default();
+        let mut wanted = instance.hardware();
+        if !keeps_devices {
+            wanted = Hardware {
+                devices: image.devices(),
+                ..wanted
+            };
+        }
+        hardware::set(state, &mut instance, image, wanted)?;
+    }
+    // The new disk and its image must fit the quota, the ledger and the host.
+    resize::check_room(state, &before, &instance)?;
+    ledger::check_room(state, instance.project)?;
+    kept::admit(state, instance.project, Some(image))?;
+    instance.image = image;
+    instance.pinned = pinned::size(state, image);
+    check_image_fits(state, &before, &instance)?;
+    // End the old run, and start a new placement on the same host.
+    match version::current(state) >= version::ACCOUNTING {
+        true => overrun::begin(state, &before, EndReason::Stopped),
+        false => usage::close(state, instance.id, state.time, EndReason::Stopped),
+    }
+    if let Some(media) = &mut instance.media {
+        media.rescue = None;
+    }
+    instance.count_new_disk();
+    instance.epoch = PlacementEpoch(epoch);
+    instance.generation += 1;
+    // The host has applied nothing of this placement yet.
+    instance.applied_generation = 0;
+    instance.stage = InstanceStage::None;
+    if instance.desired == DesiredState::Running {
+        instance.take_next_type();
+        instance.state = InstanceState::Pending;
+        // It may have been pending already, so restart the deadline.
+        instance.state_changed_at = state.time;
+        instance.reason.clear();
+    }
+    if trust::is_stranded(state, &instance) && trust::is_owed(state, &instance) {
+        instance::lifecycle::conclude_stop(&mut instance);
+    }
+    let id = instance.id;
+    instance::store(state, instance);
+    Ok(Outcome::Instances(vec![id]))
+}
+
+/// Refuses if the host must fetch the new image, and has no space for it and the larger disk.
+fn check_image_fits(state: &State, before: &Instance, after: &Instance) -> Result<(), Refusal> {
+    let Mib(image) = pinned::missing(state, after.node, after.image, after.pinned);
+    let Mib(old_disk) = before.reserved().disk;
+    let Mib(new_disk) = after.reserved().disk;
+    let growth = new_disk.saturating_sub(old_disk);
+    match volume::why_no_space(state, after.node, Mib(image.saturating_add(growth))) {
+        Some(why) if image > 0 => Err(Refusal::NoRoom {
+            name: after.name.clone(),
+            why,
+        }),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn note(state: &State, command: &RebuildInstance) -> Note {
+    let image = resource::name_of::<Image>(state, &command.image);
+    Note::of_instance("instance.rebuild", state, command.project, command.instance)
+        .detail(format!("from {image}"))
+}

@@ -1,0 +1,419 @@
+//! Sleeping instances. They stay `running`. Their host decides when they sleep and wake, and its
+//! journal reaches the ledger in order and with its own times, also long afterwards.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use nube_billing::{EndReason, Subject, UsageInterval};
+use nube_types::sleep::{Entry, Policy, RESOURCE_PREFIX};
+use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, ProjectId, TimestampMs};
+
+use super::{DesiredState, Instance, InstanceState};
+use crate::billing::budget::{self, Action};
+use crate::billing::{ledger, usage};
+use crate::cluster::event::Note;
+use crate::cluster::node::bounded;
+use crate::cluster::operation::moves;
+use crate::compute::{hardware, instance};
+use crate::{Kind, Outcome, Refusal, State};
+
+/// The most that the state of a VM's devices, such as its video memory, adds to its saved memory.
+const DEVICES_MIB_MAX: u64 = 64;
+/// Saved memory may also exceed the guest's memory by one part in this many.
+const SAVED_OVERHEAD_DIVISOR: u64 = 64;
+/// Sleeps may fill one of this many equal shares of a project's room in the ledger.
+const LEDGER_SHARES: u64 = 2;
+/// A journal entry that is older than this when it is applied counts as late.
+const LATE_MS: u64 = 5_000;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Request {
+    #[default]
+    #[n(0)]
+    Wake,
+    #[n(1)]
+    Sleep,
+    #[n(2)]
+    SleepUntilWoken,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Sleep {
+    #[n(0)]
+    pub policy: Policy,
+    #[n(1)]
+    pub request: Request,
+    /// The request's number, while the host has not dealt with it.
+    #[n(2)]
+    pub pending: Option<u64>,
+    /// The last applied entry. Its time is that of the last sleep or wake, by the cluster's clock.
+    #[n(3)]
+    pub last: Entry,
+    /// The host's and the cluster's time of the last report, whose entries are applied one by one.
+    #[n(4)]
+    clocks: (u64, u64),
+    /// When an entry last arrived late, so that more may follow.
+    #[n(5)]
+    late_at: Option<TimestampMs>,
+}
+
+impl Sleep {
+    pub(super) fn with(policy: Policy) -> Box<Self> {
+        Box::new(Self {
+            policy,
+            ..Self::default()
+        })
+    }
+
+    /// Records a request. Its number is a time, so a restored cluster's requests are new to hosts.
+    pub(super) fn ask(&mut self, request: Request, now: TimestampMs) {
+        let last = self.pending.unwrap_or(self.last.request);
+        self.request = request;
+        self.pending = Some(now.0.max(last.saturating_add(1)));
+    }
+
+    /// Converts a time of the host's journal to the cluster's clock. All entries of one report are
+    /// converted with the same pair of clock readings.
+    fn cluster_time_ms(&mut self, entry_at_ms: u64, sent_at_ms: u64, now: TimestampMs) -> u64 {
+        let (last_sent_at_ms, _) = self.clocks;
+        if last_sent_at_ms != sent_at_ms {
+            self.clocks = (sent_at_ms, now.0);
+        }
+        let (host_ms, cluster_ms) = self.clocks;
+        let age_ms = host_ms.saturating_sub(entry_at_ms);
+        cluster_ms.saturating_sub(age_ms)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportSleep {
+    #[n(0)]
+    pub node: NodeId,
+    /// The time is by the host's clock.
+    #[n(1)]
+    pub sent_at_ms: u64,
+    /// Each instance has one entry, because a log entry has at most one transition per subject.
+    #[n(2)]
+    pub entries: BTreeMap<InstanceId, (PlacementEpoch, Entry)>,
+}
+
+impl Instance {
+    /// Returns whether the instance sleeps, as far as its host has reported.
+    pub fn is_asleep(&self) -> bool {
+        self.sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.last.is_asleep)
+    }
+
+    /// Returns whether no traffic wakes it. This holds from the request on, through brief wakes.
+    pub(crate) fn is_hibernated(&self) -> bool {
+        self.sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.request == Request::SleepUntilWoken)
+    }
+
+    pub fn is_billed_asleep(&self) -> bool {
+        self.is_asleep() && self.is_up()
+    }
+
+    /// Returns whether the runs of its sleep stay open. They do so after a stop too, because its
+    /// journal may still report a wake from before the stop.
+    pub(crate) fn has_sleep_runs(&self) -> bool {
+        self.is_asleep()
+            && matches!(
+                self.state,
+                InstanceState::Running | InstanceState::Stopping | InstanceState::Deleting
+            )
+    }
+
+    /// Returns whether its journal from an outage is being applied, so its charges are not known.
+    pub(crate) fn is_catching_up(&self, now: TimestampMs) -> bool {
+        self.sleep
+            .as_ref()
+            .and_then(|sleep| sleep.late_at)
+            .is_some_and(|at| now.since_ms(at) < LATE_MS)
+    }
+
+    fn is_up(&self) -> bool {
+        (self.desired, self.state) == (DesiredState::Running, InstanceState::Running)
+    }
+
+    pub fn sleep_policy(&self) -> Option<Policy> {
+        self.sleep.as_ref()?.policy.clone().unless_default()
+    }
+
+    /// Returns the memory that a sleeping VM does not use of its reservation.
+    pub(crate) fn freed_memory(&self) -> Mib {
+        let is_saved = self.is_billed_asleep()
+            && self
+                .sleep
+                .as_ref()
+                .is_some_and(|sleep| sleep.last.saved_mib > 0);
+        if is_saved { self.memory } else { Mib(0) }
+    }
+}
+
+/// Refuses if the instance cannot go to sleep.
+pub fn check_able(state: &State, instance: &Instance) -> Result<(), Refusal> {
+    let refuse = |why| Err(Refusal::conflict(Kind::Instance, &instance.name, why));
+    if instance.rescue().is_some() {
+        return refuse("cannot sleep in rescue; end that first");
+    }
+    if !state
+        .nodes
+        .get(&instance.node)
+        .is_some_and(hardware::has_current_agent)
+    {
+        return refuse("cannot sleep until the operator upgrades its host's agent");
+    }
+    // Any client causes wakes, and must not use up the room for launches.
+    ledger::check_share(state, instance.project, LEDGER_SHARES)
+}
+
+/// Sends hosts the policies that were withheld while the ledger had no room.
+pub(crate) fn resend_policies(state: &mut State) {
+    let sleepers = state
+        .instances
+        .iter()
+        .filter(|instance| instance.sleep.is_some() && instance.is_up());
+    for (node, id) in Vec::from_iter(sleepers.map(|instance| (instance.node, instance.id))) {
+        crate::change_log::notify_node(state, node, Some(id));
+    }
+}
+
+fn is_limited(state: &State, instance: &Instance) -> bool {
+    budget::in_force(state, instance.project) == Some(Action::Stop)
+}
+
+pub(crate) fn request(
+    state: &mut State,
+    project: ProjectId,
+    id: InstanceId,
+    request: Request,
+) -> Result<Outcome, Refusal> {
+    let mut instance = instance::living(state, project, id)?.clone();
+    if is_limited(state, &instance) {
+        budget::check_limit(state, project)?;
+    }
+    if !instance.is_up() {
+        return Err(Refusal::WrongState {
+            name: instance.name,
+            state: instance.state.word().to_owned(),
+            advice: "only a running instance sleeps and wakes; start it first".to_owned(),
+        });
+    }
+    if request != Request::Wake {
+        moves::check_still(state, &instance)?;
+        check_able(state, &instance)?;
+        instance.sleep.get_or_insert_default();
+    }
+    if let Some(sleep) = &mut instance.sleep {
+        sleep.ask(request, state.time);
+    }
+    instance::store(state, instance);
+    Ok(Outcome::Instances(vec![id]))
+}
+
+/// Asks an instance to sleep until woken, after a cold move has started it again.
+pub(crate) fn hibernate_again(state: &mut State, id: InstanceId) {
+    let started = state
+        .instances
+        .get(&id)
+        .filter(|instance| instance.desired == DesiredState::Running);
+    if let Some(mut instance) = started.cloned() {
+        instance
+            .sleep
+            .get_or_insert_default()
+            .ask(Request::SleepUntilWoken, state.time);
+        instance::store(state, instance);
+    }
+}
+
+pub(crate) fn note(state: &State, project: ProjectId, id: InstanceId, request: Request) -> Note {
+    let action = if request == Request::Wake {
+        "instance.wake"
+    } else {
+        "instance.sleep"
+    };
+    Note::of_instance(action, state, project, id)
+}
+
+/// Returns the sequence number of the last applied entry, or `None` if the journal of this host
+/// and epoch does not count.
+pub fn acknowledged(state: &State, id: InstanceId, place: (NodeId, PlacementEpoch)) -> Option<u64> {
+    let (node_id, _) = place;
+    state.nodes.get(&node_id).filter(|node| {
+        !node.fenced
+            && !node.trust.gone
+            && crate::cluster::version::current(state) >= crate::cluster::version::SLEEP
+    })?;
+    let instance = state.instances.get(&id).filter(|instance| {
+        (instance.node, instance.epoch) == place && instance.state != InstanceState::Deleted
+    })?;
+    // A restored state may be older than the instance's first sleep.
+    Some(
+        instance
+            .sleep
+            .as_ref()
+            .map_or(0, |sleep| sleep.last.sequence),
+    )
+}
+
+/// Applies the journal entries that are new, and meters each sleep or wake at the entry's own time.
+pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome, Refusal> {
+    for (id, (epoch, entry)) in &command.entries {
+        let is_new = acknowledged(state, *id, (command.node, *epoch))
+            .is_some_and(|applied| applied < entry.sequence);
+        let Some(mut instance) = state.instances.get(id).filter(|_| is_new).cloned() else {
+            continue;
+        };
+        let Mib(memory_mib) = instance.memory;
+        let saved_max = memory_mib + memory_mib / SAVED_OVERHEAD_DIVISOR + DEVICES_MIB_MAX;
+        let sleep = instance.sleep.get_or_insert_default();
+        let at_ms = sleep.cluster_time_ms(entry.at_ms, command.sent_at_ms, state.time);
+        sleep.late_at = (state.time.since_ms(TimestampMs(at_ms)) > LATE_MS).then_some(state.time);
+        let has_toggled = sleep.last.is_asleep != entry.is_asleep;
+        let is_new_problem =
+            !entry.problem.is_empty() && (has_toggled || entry.problem != sleep.last.problem);
+        // The request is no longer pending once the host has dealt with it, and a lasting wake ends
+        // it.
+        sleep.pending.take_if(|pending| *pending <= entry.request);
+        if sleep.pending.is_none() && !entry.is_asleep && !entry.is_brief {
+            sleep.request = Request::Wake;
+        }
+        sleep.last = Entry {
+            at_ms: if has_toggled {
+                at_ms.max(sleep.last.at_ms)
+            } else {
+                sleep.last.at_ms
+            },
+            saved_mib: entry.saved_mib.min(saved_max),
+            cause: bounded(&entry.cause),
+            problem: bounded(&entry.problem),
+            ..*entry
+        };
+        let at = TimestampMs(sleep.last.at_ms);
+        if has_toggled {
+            match entry.is_asleep {
+                true => usage::close(state, *id, at, EndReason::Slept),
+                false => continue_run(state, &mut instance, at),
+            }
+            meter(state, &instance, at, EndReason::Woke);
+        }
+        let note = Note::of_instance("instance.state", state, instance.project, *id);
+        instance::store(state, instance);
+        if is_new_problem {
+            state.notes.push(note.detail(bounded(&entry.problem)));
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Opens the run that follows a sleep. A guest that wakes to shut down is billed as any other.
+fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
+    let overrun = state
+        .overruns
+        .get(&instance.id)
+        .filter(|overrun| at < overrun.until);
+    let is_executing = instance.is_up() && !instance.is_paused();
+    let is_billed = is_executing || overrun.is_some();
+    let resource = overrun.map_or(&instance.instance_type, |overrun| &overrun.resource);
+    let run = usage::next_at(state, instance, (instance.id.into(), resource), at);
+    if let Some(run) = run.filter(|_| is_billed && !is_limited(state, instance)) {
+        instance.runs = run.run;
+        usage::add(state, run);
+    }
+}
+
+/// Opens or closes the runs of the time asleep and of the saved memory.
+fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason) {
+    let saved_mib = instance
+        .sleep
+        .as_ref()
+        .map_or(0, |sleep| sleep.last.saved_mib);
+    let asleep_resource = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
+    // After a stop, only the journal opens runs, and only within the overrun, which ends them.
+    let overrun = state
+        .overruns
+        .get(&instance.id)
+        .filter(|overrun| at < overrun.until);
+    let has_woken_in_overrun = why == EndReason::Woke && overrun.is_some();
+    let may_open = instance.is_up() || has_woken_in_overrun;
+    for (subject, resource, size) in [
+        (Subject::Asleep(instance.id), asleep_resource.as_str(), 1),
+        (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
+    ] {
+        if !instance.has_sleep_runs() || why == EndReason::HostLost || size == 0 {
+            usage::close(state, subject, at, why);
+        } else if may_open
+            && let Some(run) = usage::next_at(state, instance, (subject, resource), at)
+        {
+            usage::add(state, UsageInterval { size, ..run });
+        }
+    }
+}
+
+/// Charges the rest of the minimum time to an instance whose start has ended during a sleep.
+fn settle_minimum(state: &mut State, instance: &mut Instance) {
+    let last = usage::newest(state, instance.id.into());
+    let run = last
+        .and_then(|run| usage::next_at(state, instance, (run.subject, &run.resource), state.time));
+    let minimum = state
+        .prices
+        .version_at(state.time)
+        .map_or(0, |prices| prices.minimum_seconds);
+    let is_owed = |run: &UsageInterval| {
+        run.earlier_seconds.is_some() && run.short_of(minimum, state.time) > 0
+    };
+    if let Some(mut run) = run.filter(|run| is_owed(run) && !is_limited(state, instance)) {
+        run.close(state.time, state.index, EndReason::Stopped);
+        instance.runs = run.run;
+        usage::add(state, run);
+    }
+}
+
+/// Updates the sleep and its runs before each change of an instance is stored.
+pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance) {
+    let is_up = after.is_up();
+    let Some(sleep) = &mut after.sleep else {
+        return;
+    };
+    // A boot that its owner has not asked for does not end a sleep until woken.
+    let keeps_request = crate::cluster::version::current(state) >= crate::cluster::version::V3
+        && sleep.request == Request::SleepUntilWoken
+        && after.desired == DesiredState::Running;
+    let has_moved_live = is_up && before.node != after.node;
+    let is_request_obsolete = (!is_up && !keeps_request) || before.generation != after.generation;
+    if has_moved_live && sleep.pending.is_none() && (sleep.last.is_brief || sleep.last.is_asleep) {
+        // The guest arrives awake, so its new host is asked to put it to sleep again.
+        let repeated_request = if sleep.request == Request::Wake {
+            Request::Sleep
+        } else {
+            sleep.request
+        };
+        sleep.ask(repeated_request, state.time);
+    } else if !has_moved_live && is_request_obsolete {
+        sleep.request = Request::Wake;
+        sleep.pending = None;
+    }
+    // No journal will report the end of this sleep.
+    if before.epoch != after.epoch || after.state == InstanceState::Deleted {
+        sleep.last.is_brief = false;
+        if std::mem::take(&mut sleep.last.is_asleep) && is_up {
+            continue_run(state, after, state.time);
+        }
+    }
+    if before.is_asleep() && !after.is_asleep() {
+        settle_minimum(state, after);
+    }
+    // Runs on a lost host end at its last heartbeat.
+    let (at, why) = match state.nodes.get(&before.node) {
+        Some(node) if (!node.reachable || node.trust.gone) && !after.is_billed_asleep() => {
+            (node.last_seen, EndReason::HostLost)
+        }
+        _ if after.desired == DesiredState::Deleted => (state.time, EndReason::DeleteRequested),
+        _ => (state.time, EndReason::Stopped),
+    };
+    meter(state, after, at, why);
+}

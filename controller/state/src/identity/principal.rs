@@ -1,0 +1,293 @@
+//! Principals (users and service accounts) and their roles. This module stores and bounds the
+//! roles; the controller's authorization maps them to permissions.
+
+pub mod removal;
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::{PRINCIPALS_MAX, ROLES_PER_PRINCIPAL_MAX};
+use nube_types::{Name, PrincipalId, ProjectId, TimestampMs};
+
+use crate::cluster::event::Note;
+use crate::identity::{access_key, project};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::resource;
+use crate::state::State;
+use crate::table::Record;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum PrincipalKind {
+    #[n(0)]
+    User,
+    #[n(1)]
+    Service,
+}
+
+/// A higher role includes the lower ones of its scope.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum AccessRole {
+    /// Reads a project.
+    #[n(0)]
+    Viewer,
+    /// Reads and changes a project.
+    #[n(1)]
+    Member,
+    /// Operates the cluster and reads all projects. Valid only at cluster scope.
+    #[n(2)]
+    Operator,
+    /// Also manages roles and keys. At cluster scope it allows everything.
+    #[n(3)]
+    Admin,
+}
+
+impl AccessRole {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Member => "member",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+
+    /// Returns whether the role exists in this scope (`None`: the cluster).
+    pub fn is_legal(self, project: Option<ProjectId>) -> bool {
+        match self {
+            Self::Viewer | Self::Member => project.is_some(),
+            Self::Operator => project.is_none(),
+            Self::Admin => true,
+        }
+    }
+}
+
+/// One role in one scope.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RoleBinding {
+    /// `None` for the cluster.
+    #[n(0)]
+    pub project: Option<ProjectId>,
+    #[n(1)]
+    pub role: AccessRole,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Principal {
+    #[n(0)]
+    pub id: PrincipalId,
+    /// The name is unique in the cluster.
+    #[n(1)]
+    pub name: Name,
+    #[n(2)]
+    pub kind: PrincipalKind,
+    /// A principal has at most one role per scope.
+    #[n(3)]
+    pub roles: Vec<RoleBinding>,
+    #[n(4)]
+    pub created_at: TimestampMs,
+    /// Log index of the last change.
+    #[n(5)]
+    pub revision: u64,
+}
+
+impl Record for Principal {
+    type Key = PrincipalId;
+    fn key(&self) -> PrincipalId {
+        self.id
+    }
+}
+
+impl crate::Resource for Principal {
+    const KIND: Kind = Kind::Principal;
+    fn project(&self) -> Option<ProjectId> {
+        None
+    }
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+    fn revision(&self) -> u64 {
+        self.revision
+    }
+}
+
+impl Principal {
+    /// The role bound to exactly this scope.
+    pub fn role_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
+        let bound = self.roles.iter().find(|binding| binding.project == project);
+        bound.map(|binding| binding.role)
+    }
+
+    /// The effective role in a scope: a cluster admin is an admin everywhere.
+    pub fn permissions_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
+        match self.role_at(None) {
+            Some(AccessRole::Admin) => Some(AccessRole::Admin),
+            _ => self.role_at(project),
+        }
+    }
+}
+
+pub fn by_name<'a>(state: &'a State, name: &str) -> Option<&'a Principal> {
+    state
+        .principals
+        .iter()
+        .find(|principal| principal.name.as_str() == name)
+}
+
+pub(crate) fn create(state: &mut State, command: &CreatePrincipal) -> Result<Outcome, Refusal> {
+    resource::check_room("principals", state.principals.len(), PRINCIPALS_MAX)?;
+    resource::check_name(state.principals.iter(), &command.name)?;
+    resource::check_id::<crate::Principal>(state, &command.id)?;
+    state.principals.put(Principal {
+        id: command.id,
+        name: command.name.clone(),
+        kind: command.kind,
+        roles: Vec::new(),
+        created_at: state.time,
+        revision: state.index,
+    });
+    Ok(Outcome::Principal(command.id))
+}
+
+pub fn check_legal(role: Option<AccessRole>, project: Option<ProjectId>) -> Result<(), Refusal> {
+    if role.is_some_and(|role| !role.is_legal(project)) {
+        let rule = "viewer, member or admin in a project; operator or admin in the cluster";
+        return Err(Refusal::invalid("role", rule));
+    }
+    Ok(())
+}
+
+pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
+    if state
+        .people
+        .get(&command.principal)
+        .is_some_and(|person| person.identity.is_some())
+    {
+        let why = "gets its roles from the identity provider; change its groups there";
+        return Err(Refusal::blocked(Kind::Principal, command.principal, why));
+    }
+    let had_role = |project: &ProjectId| {
+        let principal = state.principals.get(&command.principal);
+        principal.is_some_and(|principal| principal.role_at(Some(*project)).is_some())
+    };
+    let left_project = command
+        .project
+        .filter(|project| command.role.is_none() && had_role(project));
+    let outcome = bind(state, command)?;
+    if let Some(project) = left_project {
+        removal::Removal::plan(state, command.principal, project).carry_out(state, project);
+    }
+    Ok(outcome)
+}
+
+/// The addresses of the people who administer a project, or the cluster.
+pub fn admin_addresses(state: &State, scope: Option<ProjectId>) -> Vec<String> {
+    let admins = state
+        .principals
+        .iter()
+        .filter(|principal| principal.role_at(scope) == Some(AccessRole::Admin));
+    admins
+        .filter_map(|admin| state.people.get(&admin.id))
+        .filter(|person| {
+            !person.email.is_empty()
+                && !crate::identity::person::is_removed_by_provider(state, person.id)
+        })
+        .map(|person| person.email.clone())
+        .collect()
+}
+
+/// Sets or removes a role. Unlike [`set_role`], it also serves people of an identity provider.
+pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
+    let mut principal = resource::get::<Principal>(state, &command.principal)?.clone();
+    if let Some(id) = command.project {
+        project::find(state, id)?;
+    }
+    check_legal(command.role, command.project)?;
+    principal
+        .roles
+        .retain(|binding| binding.project != command.project);
+    if let Some(role) = command.role {
+        resource::check_room(
+            "roles per principal",
+            principal.roles.len(),
+            ROLES_PER_PRINCIPAL_MAX,
+        )?;
+        let project = command.project;
+        principal.roles.push(RoleBinding { project, role });
+        principal.roles.sort_by_key(|binding| binding.project);
+        crate::identity::invitation::close_lapsed(state, principal.id);
+    }
+    principal.revision = state.index;
+    state.principals.put(principal);
+    Ok(Outcome::Principal(command.principal))
+}
+
+pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refusal> {
+    resource::get::<Principal>(state, &id)?;
+    access_key::forget_principal(state, id);
+    state.people.remove(&id);
+    state.principals.remove(&id);
+    Ok(Outcome::Done)
+}
+
+/// Removes the role bindings of a deleted project.
+pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
+    let has_role = |principal: &&Principal| principal.role_at(Some(project)).is_some();
+    let ids: Vec<PrincipalId> = state
+        .principals
+        .iter()
+        .filter(has_role)
+        .map(|principal| principal.id)
+        .collect();
+    let index = state.index;
+    for id in ids {
+        state.principals.update(&id, |principal| {
+            principal
+                .roles
+                .retain(|binding| binding.project != Some(project));
+            principal.revision = index;
+        });
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreatePrincipal {
+    /// The proposer generates the id.
+    #[n(0)]
+    pub id: PrincipalId,
+    /// The name is unique in the cluster.
+    #[n(1)]
+    pub name: Name,
+    #[n(2)]
+    pub kind: PrincipalKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SetRole {
+    #[n(0)]
+    pub principal: PrincipalId,
+    /// The scope; `None` for the cluster.
+    #[n(1)]
+    pub project: Option<ProjectId>,
+    /// `None` removes the role.
+    #[n(2)]
+    pub role: Option<AccessRole>,
+}
+
+pub(crate) fn note_create(_: &State, command: &CreatePrincipal) -> Note {
+    Note::new(
+        "principal.create",
+        Kind::Principal,
+        command.id,
+        &command.name,
+    )
+}
+
+pub(crate) fn note_role(state: &State, command: &SetRole) -> Note {
+    Note::about::<Principal>("principal.role", state, &command.principal)
+        .in_project(command.project)
+        .detail(command.role.map_or("role taken", |role| role.word()))
+}
+
+pub(crate) fn note_delete(state: &State, id: PrincipalId) -> Note {
+    Note::about::<Principal>("principal.delete", state, &id)
+}

@@ -1,0 +1,89 @@
+//! What ends with a principal's role in a project, from cluster version 3. None of it comes back
+//! with a later role.
+
+use std::collections::BTreeSet;
+
+use nube_billing::party::Party;
+use nube_types::{AccessKeyId, PrincipalId, ProjectId};
+
+use crate::cluster::version;
+use crate::identity::access_key;
+use crate::identity::invitation::{self, InvitationKey};
+use crate::state::State;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Removal {
+    /// The keys of the project whose secrets the principal knows, and those made with them.
+    pub access_keys: BTreeSet<AccessKeyId>,
+    /// The open invitations to its address, which would let it back in.
+    pub invitations: Vec<InvitationKey>,
+    /// Its address, if the project's invoices go there.
+    pub billing_address: Option<String>,
+}
+
+impl Removal {
+    /// Returns what ends if the principal loses its role in the project.
+    pub fn plan(state: &State, principal: PrincipalId, project: ProjectId) -> Self {
+        if version::current(state) < version::V3 {
+            return Self::default();
+        }
+        let known_keys = state
+            .access_keys
+            .iter()
+            .filter(|key| key.project == Some(project) && key.is_known_to(principal));
+        let email = state.people.get(&principal).map(|person| &person.email);
+        let email = email.filter(|email| !email.is_empty());
+        let invitations = invitation::of_scope(state, Some(project)).filter(|invitation| {
+            Some(&invitation.spec.email) == email && invitation.is_open(state)
+        });
+        let ends_billing = |email: &&String| {
+            is_billing_address(state, project, email)
+                && !has_other_member(state, project, principal, email)
+        };
+        Self {
+            access_keys: access_key::with_dependents(state, known_keys.map(|key| key.id).collect()),
+            invitations: invitations.map(|invitation| invitation.spec.key).collect(),
+            billing_address: email.filter(ends_billing).cloned(),
+        }
+    }
+
+    pub(super) fn carry_out(self, state: &mut State, project: ProjectId) {
+        access_key::forget(state, |key| self.access_keys.contains(&key.id));
+        for key in &self.invitations {
+            state
+                .invitations
+                .update(key, |invitation| invitation.is_closed = true);
+        }
+        let Some(email) = self.billing_address else {
+            return;
+        };
+        state.accounts.update(&project, |account| {
+            let buyers = account.buyer.iter_mut().chain(&mut account.pending_buyer);
+            for buyer in buyers.filter(|buyer| has_address(buyer, &email)) {
+                buyer.email.clear();
+            }
+        });
+    }
+}
+
+fn has_address(buyer: &Party, email: &str) -> bool {
+    nube_types::email::parse(&buyer.email).is_ok_and(|address| address == email)
+}
+
+fn is_billing_address(state: &State, project: ProjectId, email: &str) -> bool {
+    let account = state.accounts.get(&project);
+    let mut buyers = account
+        .into_iter()
+        .flat_map(|account| account.buyer.iter().chain(&account.pending_buyer));
+    buyers.any(|buyer| has_address(buyer, email))
+}
+
+/// Returns whether another member has the address. One address can have several accounts.
+fn has_other_member(state: &State, project: ProjectId, leaving: PrincipalId, email: &str) -> bool {
+    let namesakes = state
+        .people
+        .iter()
+        .filter(|person| person.email == email && person.id != leaving);
+    let mut principals = namesakes.filter_map(|person| state.principals.get(&person.id));
+    principals.any(|principal| principal.role_at(Some(project)).is_some())
+}

@@ -1,0 +1,107 @@
+//! Commands about load balancers, and their audit records.
+
+use minicbor::{Decode, Encode};
+use nube_types::{
+    AddressId, InstanceId, Labels, LoadBalancerId, Name, NetworkId, NodeId, PlacementEpoch,
+    ProjectId,
+};
+
+use crate::cluster::event::Note;
+use crate::network::load_balancer::{HealthCheck, Listener};
+use crate::resource::name_of;
+use crate::{Instance, Kind, LoadBalancer, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreateLoadBalancer {
+    #[n(0)]
+    pub project: ProjectId,
+    /// The proposer generates the id.
+    #[n(1)]
+    pub id: LoadBalancerId,
+    /// The name is unique in the project.
+    #[n(2)]
+    pub name: Name,
+    #[n(3)]
+    pub network: NetworkId,
+    /// 1 to 10.
+    #[n(4)]
+    pub listeners: Vec<Listener>,
+    /// There is at least one.
+    #[n(5)]
+    pub target_labels: Labels,
+    #[n(6)]
+    pub health_check: HealthCheck,
+    /// Must not be associated with anything.
+    #[n(7)]
+    pub elastic_address: Option<AddressId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SetTargetDraining {
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub load_balancer: LoadBalancerId,
+    #[n(2)]
+    pub instance: InstanceId,
+    /// `true` stops new connections; `false` allows them again.
+    #[n(3)]
+    pub draining: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportTargetHealth {
+    /// Only targets placed on this node count.
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub targets: Vec<TargetVerdict>,
+}
+
+/// A host's health check result for one target.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TargetVerdict {
+    #[n(0)]
+    pub load_balancer: LoadBalancerId,
+    #[n(1)]
+    pub instance: InstanceId,
+    /// Results for another placement are ignored.
+    #[n(2)]
+    pub epoch: PlacementEpoch,
+    #[n(3)]
+    pub healthy: bool,
+    #[n(4)]
+    pub reason: String,
+}
+
+pub(crate) fn note_create(_: &State, command: &CreateLoadBalancer) -> Note {
+    let ports: Vec<_> = command
+        .listeners
+        .iter()
+        .map(|listener| listener.port.to_string())
+        .collect();
+    Note::new(
+        "load_balancer.create",
+        Kind::LoadBalancer,
+        command.id,
+        &command.name,
+    )
+    .in_project(command.project)
+    .detail(format!("listens on {}", ports.join(" ")))
+}
+
+pub(crate) fn note_drain(state: &State, command: &SetTargetDraining) -> Note {
+    let target = name_of::<Instance>(state, &command.instance);
+    let change = if command.draining {
+        "drains"
+    } else {
+        "is back"
+    };
+    Note::about::<LoadBalancer>("load_balancer.drain", state, &command.load_balancer)
+        .in_project(command.project)
+        .detail(format!("{target} {change}"))
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: LoadBalancerId) -> Note {
+    Note::about::<LoadBalancer>("load_balancer.delete", state, &id).in_project(project)
+}

@@ -1,0 +1,264 @@
+//! Backups of volumes and of instances' root disks. `job` creates one, and `schedule` says when.
+//!
+//! A backup is an index file and the packs that hold its data. Later backups of the same disk reuse
+//! those packs, but each lists all that it needs, so any of them can be deleted. A pack is billed
+//! once, to the oldest backup that has it.
+
+pub mod job;
+pub mod schedule;
+pub mod setup;
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::{
+    BackupId, ImageId, InstanceId, KeyBytes, Mib, Name, ProjectId, TimestampMs, VolumeId,
+};
+
+use crate::billing::{ledger, usage};
+use crate::cluster::event::Note;
+use crate::identity::project::ProjectUse;
+use crate::label;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::reference::{OnDelete, Reference};
+use crate::resource::{self, owned_resource};
+use crate::state::{Derived, State};
+use crate::storage::image::{Blob, DiskUse, Image};
+use crate::storage::released;
+use crate::storage::volume::{self, Content};
+
+/// An instance, which stands for its root disk, or a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Origin {
+    #[n(0)]
+    Instance(#[n(0)] InstanceId),
+    #[n(1)]
+    Volume(#[n(0)] VolumeId),
+}
+
+impl Origin {
+    pub fn digits(self) -> u64 {
+        match self {
+            Self::Instance(id) => id.0,
+            Self::Volume(id) => id.0,
+        }
+    }
+
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Instance(_) => Kind::Instance,
+            Self::Volume(_) => Kind::Volume,
+        }
+    }
+}
+
+impl std::fmt::Display for Origin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Instance(id) => id.fmt(f),
+            Self::Volume(id) => id.fmt(f),
+        }
+    }
+}
+
+impl std::str::FromStr for Origin {
+    type Err = nube_types::ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let instance = text.parse().map(Self::Instance);
+        instance.or_else(|_| text.parse().map(Self::Volume))
+    }
+}
+
+impl KeyBytes for Origin {
+    type Plain = Self;
+
+    fn plain(&self) -> Self::Plain {
+        *self
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        // The leading number tells the variants apart in the stored key.
+        match self {
+            Self::Instance(id) => (0_u32, *id).append_to(bytes),
+            Self::Volume(id) => (1_u32, *id).append_to(bytes),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Backup {
+    #[n(0)]
+    pub id: BackupId,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub name: Name,
+    /// The origin may no longer exist.
+    #[n(3)]
+    pub origin: Origin,
+    #[n(4)]
+    pub origin_name: Name,
+    #[n(5)]
+    pub content: Content,
+    /// The image whose settings an instance boots a restored volume with.
+    #[n(6)]
+    pub image: Option<ImageId>,
+    /// The size of the disk that was backed up, not of the stored files.
+    #[n(7)]
+    pub size: Mib,
+    #[n(8)]
+    pub index: Blob,
+    #[n(9)]
+    pub packs: Vec<Blob>,
+    /// The size of the files that no older backup of the disk has.
+    #[n(10)]
+    pub stored: Mib,
+    #[n(11)]
+    pub is_scheduled: bool,
+    #[n(12)]
+    pub disk_use: DiskUse,
+    #[n(13)]
+    pub created_at: TimestampMs,
+    /// Log index of its creation, which orders backups.
+    #[n(14)]
+    pub created_index: u64,
+    /// Log index of the last change.
+    #[n(15)]
+    pub revision: u64,
+    /// The value is `None` if the disk boots as its image does.
+    #[n(16)]
+    pub boot: Option<crate::compute::hardware::Boot>,
+    /// Only the backup of a root disk has a setup, from cluster version 2 on.
+    #[n(17)]
+    pub setup: Option<Box<setup::Setup>>,
+    /// The backup of the root disk that was copied at the same instant. It may no longer exist.
+    #[n(18)]
+    pub part_of: Option<BackupId>,
+    /// Its volume was empty and had never been attached, so `content` does not apply.
+    #[cbor(n(19), skip_if = "std::ops::Not::not")]
+    pub is_blank: bool,
+}
+
+owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);
+
+fn references(backup: &Backup) -> Vec<Reference> {
+    let image = backup
+        .image
+        .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id.0));
+    let origin = OnDelete::Outlives.reference_to(backup.origin.kind(), backup.origin.digits());
+    image.into_iter().chain([origin]).collect()
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of `Record::takes`")]
+fn takes(backup: &Backup) -> Option<ProjectUse> {
+    Some(ProjectUse::disk(backup.stored))
+}
+
+impl Backup {
+    pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        std::iter::once(&self.index).chain(&self.packs)
+    }
+}
+
+impl Derived {
+    pub(crate) fn index_backup(&mut self, backup: &Backup, is_present: bool) {
+        let index = &mut self.storage;
+        let id = backup.id;
+        volume::mark(&mut index.backups, Some((backup.project, id)), is_present);
+        if let Some(image) = backup.image {
+            self.files.count_use(backup.project, image, is_present);
+        }
+    }
+}
+
+/// Returns the content of the root disk of an instance of this image.
+pub(crate) fn content_of(image: &Image) -> Content {
+    match image.is_for_containers() {
+        true => Content::ContainerRoot,
+        false => Content::Block,
+    }
+}
+
+/// Returns a project's backups, ordered by id and not by age.
+pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
+    let keys = (project, BackupId(0))..=(project, BackupId(u64::MAX));
+    let ids = state.derived.storage.backups.range(keys);
+    ids.filter_map(|(_, id)| state.backups.get(id))
+}
+
+fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Backup> {
+    of_project(state, project).find(|backup| backup.name.as_str() == name)
+}
+
+/// Returns the backups of one disk, oldest first.
+pub fn of_origin(state: &State, project: ProjectId, origin: Origin) -> Vec<&Backup> {
+    let mut backups: Vec<_> = of_project(state, project)
+        .filter(|backup| backup.origin == origin)
+        .collect();
+    backups.sort_by_key(|backup| backup.created_index);
+    backups
+}
+
+/// Returns the size of the files that are not in `seen` yet, and adds them to it.
+fn unseen<'a>(files: impl Iterator<Item = &'a Blob>, seen: &mut BTreeSet<[u8; 32]>) -> Mib {
+    let sizes = files
+        .filter(|file| seen.insert(file.sha256))
+        .map(|file| file.size_bytes);
+    Mib(sizes.fold(0, u64::saturating_add).div_ceil(1 << 20))
+}
+
+/// Meters the backups of one disk after some were added or removed. Call it once per entry.
+fn meter(state: &mut State, project: ProjectId, origin: Origin) {
+    state.derived.files.touched.insert(project);
+    let mut seen = BTreeSet::new();
+    let backups = of_origin(state, project, origin).into_iter();
+    let sizes = backups.map(|backup| {
+        (
+            backup.id,
+            backup.stored,
+            unseen(backup.blobs(), &mut seen).max(Mib(1)),
+        )
+    });
+    for (id, before, stored) in sizes.collect::<Vec<_>>() {
+        if before != stored {
+            let index = state.index;
+            state.backups.update(&id, |backup| {
+                backup.stored = stored;
+                backup.revision = index;
+            });
+        }
+        usage::hold(state, id, project, nube_billing::SNAPSHOT, stored.0);
+    }
+}
+
+fn remove(state: &mut State, backup: &Backup) {
+    usage::close(state, backup.id, state.time, EndReason::DeleteRequested);
+    ledger::keep_description(state, backup.id);
+    label::forget(state, Kind::Backup, backup.id.0);
+    state.derived.index_backup(backup, false);
+    state.backups.remove(&backup.id);
+    let others = of_origin(state, backup.project, backup.origin).into_iter();
+    let mut seen = others
+        .flat_map(Backup::blobs)
+        .map(|file| file.sha256)
+        .collect();
+    let bytes = unseen(backup.blobs(), &mut seen).0.saturating_mul(1 << 20);
+    released::note(state, backup.project, released::Files::Backups, bytes);
+}
+
+pub(crate) fn delete(
+    state: &mut State,
+    project: ProjectId,
+    id: BackupId,
+) -> Result<Outcome, Refusal> {
+    let backup = resource::owned::<Backup>(state, project, &id)?.clone();
+    remove(state, &backup);
+    meter(state, project, backup.origin);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: BackupId) -> Note {
+    Note::about::<Backup>("backup.delete", state, &id).in_project(project)
+}

@@ -1,0 +1,236 @@
+//! Backup schedules. The leader starts the backups that are due. Old ones are deleted only when a
+//! new one has succeeded.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::{BACKUP_EVERY_S, BACKUPS_KEPT_MAX};
+use nube_types::{OperationId, ProjectId, TimestampMs};
+
+use super::job::{self, StartBackup};
+use super::{Backup, Origin};
+use crate::cluster::event::Note;
+use crate::cluster::node::bounded;
+use crate::cluster::operation;
+use crate::outcome::{Outcome, Refusal};
+use crate::site::mail::{self, Topic};
+use crate::state::State;
+use crate::storage::backup;
+use crate::table::Record;
+use crate::{Instance, Volume};
+
+/// The pause after the first failure. It doubles, up to the schedule's interval.
+const RETRY_MS: u64 = 60_000;
+/// The limit keeps the shift from overflowing. The pause exceeds every interval by then.
+const RETRY_DOUBLINGS_MAX: u32 = 20;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct BackupSchedule {
+    #[n(0)]
+    pub origin: Origin,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub every_s: u64,
+    #[n(3)]
+    pub keep: u32,
+    #[n(4)]
+    pub next_at: TimestampMs,
+    /// The number of failures in a row. `problem` is the cause of the last one.
+    #[n(5)]
+    pub failures: u32,
+    #[n(6)]
+    pub problem: String,
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub all_disks: bool,
+}
+
+impl Record for BackupSchedule {
+    type Key = Origin;
+
+    fn key(&self) -> Origin {
+        self.origin
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SetBackupSchedule {
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub origin: Origin,
+    /// The interval in seconds, and the number of backups to keep. `None` removes the schedule.
+    #[n(2)]
+    pub plan: Option<(u64, u32)>,
+    /// See [`StartBackup::all_disks`].
+    #[cbor(n(3), skip_if = "std::ops::Not::not")]
+    pub all_disks: bool,
+}
+
+pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outcome, Refusal> {
+    let project = command.project;
+    let origin = command.origin;
+    let existing = state
+        .backup_schedules
+        .get(&origin)
+        .filter(|schedule| schedule.project == project);
+    let Some((every_s, keep)) = command.plan else {
+        if existing.is_some() {
+            forget(state, origin);
+        }
+        return Ok(Outcome::Done);
+    };
+    job::disk(state, project, origin)?;
+    if !BACKUP_EVERY_S.contains(&every_s) {
+        let rule = format!("{every_s} s is not 15 minutes to 366 days");
+        return Err(Refusal::invalid("every_seconds", rule));
+    }
+    if !(1..=BACKUPS_KEPT_MAX).contains(&keep) {
+        return Err(Refusal::invalid(
+            "keep",
+            format!("{keep} is not 1 to {BACKUPS_KEPT_MAX}"),
+        ));
+    }
+    // A new schedule starts now. An existing one keeps its time, but waits at most one interval.
+    let latest = TimestampMs(state.time.0.saturating_add(every_s * 1000));
+    let schedule = BackupSchedule {
+        origin,
+        project,
+        every_s,
+        keep,
+        next_at: existing.map_or(state.time, |schedule| schedule.next_at.min(latest)),
+        failures: existing.map_or(0, |schedule| schedule.failures),
+        problem: existing
+            .map(|schedule| schedule.problem.clone())
+            .unwrap_or_default(),
+        all_disks: command.all_disks,
+    };
+    state.backup_schedules.put(schedule);
+    Ok(Outcome::Done)
+}
+
+/// Removes the schedule of a disk that is deleted or lost.
+pub(crate) fn forget(state: &mut State, origin: Origin) {
+    state.backup_schedules.remove(&origin);
+}
+
+/// Returns the schedules whose backup should start. A project's backups run one at a time.
+pub fn due(state: &State) -> impl Iterator<Item = &BackupSchedule> {
+    state
+        .backup_schedules
+        .iter()
+        .filter(|schedule| is_due(state, schedule))
+}
+
+fn is_due(state: &State, schedule: &BackupSchedule) -> bool {
+    let mut running = operation::running(state);
+    schedule.next_at <= state.time
+        && !running.any(|operation| {
+            operation.project == schedule.project && operation.as_backup().is_some()
+        })
+}
+
+/// Starts a backup that is due. If it is refused, the schedule records why.
+#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+pub(crate) fn run(
+    state: &mut State,
+    origin: Origin,
+    operation: OperationId,
+) -> Result<Outcome, Refusal> {
+    let schedule = state.backup_schedules.get(&origin);
+    let Some(mut schedule) = schedule.filter(|schedule| is_due(state, schedule)).cloned() else {
+        return Ok(Outcome::Done);
+    };
+    let command = StartBackup {
+        operation,
+        project: schedule.project,
+        origin,
+        name: None,
+        all_disks: schedule.all_disks,
+    };
+    // A late start does not shift the following ones.
+    let every_ms = schedule.every_s * 1000;
+    let late_ms = state.time.since_ms(schedule.next_at) % every_ms;
+    schedule.next_at = TimestampMs((state.time.0 - late_ms).saturating_add(every_ms));
+    state.backup_schedules.put(schedule);
+    if let Err(refusal) = job::start_as(state, &command, true) {
+        failed(state, origin, &refusal.to_string());
+    }
+    Ok(Outcome::Done)
+}
+
+/// Records a failure, and schedules a retry.
+pub(super) fn failed(state: &mut State, origin: Origin, problem: &str) {
+    // Only the first failure is reported, or else each retry would send a mail.
+    if state
+        .backup_schedules
+        .get(&origin)
+        .is_some_and(|schedule| schedule.failures == 0)
+    {
+        report(state, origin, problem);
+    }
+    let now = state.time;
+    state.backup_schedules.update(&origin, |schedule| {
+        let pause_ms = RETRY_MS << schedule.failures.min(RETRY_DOUBLINGS_MAX);
+        let retry_at = now.0.saturating_add(pause_ms);
+        schedule.next_at = schedule.next_at.min(TimestampMs(retry_at));
+        schedule.failures = schedule.failures.saturating_add(1);
+        schedule.problem = bounded(problem);
+    });
+}
+
+/// Deletes the schedule's oldest backups. Returns their disks, which the caller meters.
+pub(super) fn succeeded(state: &mut State, origin: Origin) -> Vec<Origin> {
+    let Some(mut schedule) = state.backup_schedules.get(&origin).cloned() else {
+        return Vec::new();
+    };
+    let backups = backup::of_origin(state, schedule.project, origin).into_iter();
+    let scheduled = backups
+        .rev()
+        .filter(|backup| backup.is_scheduled && backup.part_of.is_none());
+    let old = scheduled.skip(schedule.keep as usize).flat_map(|root| {
+        let parts = root.setup.iter().flat_map(|setup| setup.parts());
+        let parts = parts.filter_map(|id| state.backups.get(&id));
+        std::iter::once(root).chain(parts)
+    });
+    let old: Vec<Backup> = old.cloned().collect();
+    for backup in &old {
+        backup::remove(state, backup);
+    }
+    schedule.failures = 0;
+    schedule.problem = String::new();
+    state.backup_schedules.put(schedule);
+    old.iter().map(|backup| backup.origin).collect()
+}
+
+pub(crate) fn note_set(state: &State, command: &SetBackupSchedule) -> Note {
+    let detail = match command.plan {
+        Some((every_s, keep)) => format!("every {every_s} s, keep {keep}"),
+        None => "removed".to_owned(),
+    };
+    let note = match command.origin {
+        Origin::Instance(id) => Note::about::<Instance>("backup.schedule", state, &id),
+        Origin::Volume(id) => Note::about::<Volume>("backup.schedule", state, &id),
+    };
+    note.in_project(command.project).detail(detail)
+}
+
+/// Mails the disk's project that its backup has failed.
+pub(super) fn report(state: &mut State, origin: Origin, problem: &str) {
+    let disk = match origin {
+        Origin::Instance(id) => state
+            .instances
+            .get(&id)
+            .filter(|instance| instance.desired != crate::DesiredState::Deleted)
+            .map(|instance| (instance.project, &instance.name)),
+        Origin::Volume(id) => state
+            .volumes
+            .get(&id)
+            .map(|volume| (volume.project, &volume.name)),
+    };
+    if let Some((project, name)) = disk {
+        mail::notify(
+            state,
+            project,
+            Topic::BackupFailed(name.clone(), bounded(problem)),
+        );
+    }
+}

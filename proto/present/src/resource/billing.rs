@@ -1,0 +1,4 @@
+//! The views of usage, prices, budgets and invoices.
+
+pub mod account;
+pub mod invoice;

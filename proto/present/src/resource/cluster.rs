@@ -1,0 +1,6 @@
+//! The views of the cluster's controllers, hosts, events and operations.
+
+pub mod controller;
+pub mod event;
+pub mod node;
+pub mod operation;

@@ -1,0 +1,295 @@
+//! How instances are shown, in `cloudctl` and the console alike.
+
+use nube_proto::v1::{
+    HostFailurePolicy, Instance, InstanceKind, InstanceState, SshKeyState, Volume,
+};
+
+use crate::instance::{is_paused, key_state, size_line, state_line, user_data_line};
+use crate::text::{age, bytes, enum_word, kind_word, mib, money, or_dash, time};
+use crate::view::{Fields, Tone, Value, View};
+
+/// Returns the state in lower case, such as `running`.
+pub fn word(state: InstanceState) -> String {
+    enum_word(state.as_str_name(), "INSTANCE_STATE")
+}
+
+fn tone(state: InstanceState) -> Tone {
+    match state {
+        InstanceState::Running => Tone::Good,
+        InstanceState::Failed => Tone::Bad,
+        InstanceState::Stopped | InstanceState::Deleted => Tone::Neutral,
+        _ => Tone::Busy,
+    }
+}
+
+/// Returns the state as users see it, which includes paused, asleep and unconfirmed instances.
+pub fn state(instance: &Instance) -> Value {
+    match instance.state() {
+        _ if is_paused(instance) => Value::new("paused", Tone::Bad),
+        InstanceState::Running if !instance.node_reachable => {
+            Value::new("running?", Tone::Warning).detail("unconfirmed: its host is unreachable")
+        }
+        _ if instance.is_asleep() => Value::new("asleep", Tone::Neutral),
+        state => Value::new(word(state), tone(state)),
+    }
+}
+
+fn image(instance: &Instance, text: &str) -> Value {
+    let kind = match instance.kind() {
+        InstanceKind::Machine => "VM".to_owned(),
+        other => kind_word(other),
+    };
+    let link = Value::link(text, "image", &instance.image_id);
+    link.brief(&instance.image_name).detail(kind)
+}
+
+fn node(instance: &Instance) -> Value {
+    let name = or_dash(&instance.node_name);
+    let id = or_dash(&instance.node_id);
+    let silent = if instance.node_reachable {
+        ""
+    } else {
+        ", silent"
+    };
+    let text = format!(
+        "{name} ({id}), placement {}{silent}",
+        instance.placement_epoch
+    );
+    Value::from(text).brief(&instance.node_name)
+}
+
+/// Qualifies the price of an instance that is not being billed at that price.
+fn price_note(instance: &Instance) -> String {
+    if instance.is_asleep() {
+        return "when awake; sleep has its own price".to_owned();
+    }
+    if instance.state() == InstanceState::Running && !is_paused(instance) {
+        return String::new();
+    }
+    match instance.always_nanos_per_hour {
+        0 => "only while it runs".to_owned(),
+        always => format!("{} unless it runs", money(always, 4)),
+    }
+}
+
+impl View for Instance {
+    const NONE: &str = "no instances; `cloudctl launch IMAGE` makes one";
+
+    fn columns(&self, now_ms: u64) -> Fields {
+        let size = format!("{} vCPU, {}", self.vcpus, mib(self.memory_mib));
+        let state = match self.reason.as_str() {
+            "" => state(self),
+            reason => state(self).detail(reason),
+        };
+        let address = Value::code(&self.private_ip).detail(&self.elastic_address);
+        let price = Value::from(money(self.price_nanos_per_hour, 4)).detail(price_note(self));
+        Fields::new("NAME", Value::link(&self.name, "instance", &self.id))
+            .with("TYPE", Value::from(&self.instance_type).detail(size))
+            .with("STATE", state)
+            .with("ADDRESS", address.or_dash())
+            .with("-NODE", or_dash(&self.node_name))
+            .with("IMAGE", image(self, &self.image_name).or_dash())
+            .with(
+                ">PRICE/H|Price per hour",
+                price.with_currency(&self.currency),
+            )
+            .with("->AGE", age(self.created_at_ms, now_ms))
+            .with("+ID", &self.id)
+            .with("+>VCPUS", self.vcpus)
+            .with("+>MEMORY", mib(self.memory_mib))
+            .with("+>DISK", mib(self.disk_mib))
+            .with("*LABELS", Value::labels(&self.labels).or_dash())
+            .with("+NETWORK", or_dash(&self.network_name))
+            .with("+ELASTIC", or_dash(&self.elastic_address))
+            .with("+KIND", or_dash(&kind_word(self.kind())))
+    }
+
+    fn details(&self) -> Fields {
+        details(self, &[])
+    }
+
+    fn footnote(&self) -> Option<String> {
+        let problem = self
+            .sleep
+            .as_ref()
+            .filter(|_| self.state() == InstanceState::Running)
+            .map(|sleep| &sleep.problem);
+        let text = [&self.reason]
+            .into_iter()
+            .chain(problem)
+            .find(|text| !text.is_empty())?;
+        Some(format!("{}: {text}", self.name))
+    }
+
+    fn summary(&self) -> Value {
+        let separator = if self.node_name.is_empty() {
+            ""
+        } else {
+            " on "
+        };
+        let state_word = if self.is_asleep() {
+            "asleep".to_owned()
+        } else {
+            word(self.state())
+        };
+        let text = format!("{state_word}{separator}{}", self.node_name);
+        Value::new(text, tone(self.state()))
+    }
+}
+
+/// Returns the instance's details. A volume that is not among `volumes` is shown by its id.
+pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
+    let price = crate::quote::hourly(
+        instance.price_nanos_per_hour,
+        instance.always_nanos_per_hour,
+        &instance.currency,
+    );
+    let image = image(
+        instance,
+        &format!("{} ({})", instance.image_name, instance.image_id),
+    );
+    let moving = format!(
+        "see `cloudctl operation show {}`",
+        instance.move_operation_id
+    );
+    let mut fields = Fields::new("-name", &instance.name)
+        .with("id", Value::code(&instance.id))
+        .with("-project", &instance.project_id)
+        .with("-kind", kind_word(instance.kind()))
+        .with("state", state_line(instance))
+        .with("-reason", &instance.reason)
+        .with("type", size_line(instance))
+        .with("hardware", crate::hardware::line(instance.hardware))
+        .with("price", price)
+        .with("image", image)
+        .with("node|Host", node(instance))
+        .with("/zone", &instance.zone)
+        .with_if(!instance.move_operation_id.is_empty(), "-moving", moving);
+    fields = crate::sleep::describe(fields, instance)
+        .with("rescue|Rescue system", &instance.rescue_image_name);
+    for cd in &instance.cd_drives {
+        fields = fields.with("-cd", format!("{} in drive {}", cd.image_name, cd.drive));
+    }
+    for id in &instance.volume_ids {
+        let line = volumes
+            .iter()
+            .find(|volume| volume.id == *id)
+            .map(volume_line);
+        fields = fields.with("-volume", line.as_ref().unwrap_or(id));
+    }
+    let policy = instance.on_host_failure();
+    let has_policy = policy != HostFailurePolicy::Unspecified;
+    let policy = enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY");
+    let group = Value::link(
+        &instance.scaling_group_id,
+        "scaling_group",
+        &instance.scaling_group_id,
+    );
+    let expiry = format!("{}, and is then deleted", time(instance.expires_at_ms));
+    let generations = format!(
+        "{} desired, {} applied",
+        instance.generation, instance.applied_generation
+    );
+    fields = fields.with_if(has_policy, "if lost|If its host is lost", policy);
+    with_network_and_login(fields, instance)
+        .with("user-data", user_data_line(instance))
+        .with("scaling group", group)
+        .with("labels", Value::labels(&instance.labels))
+        .with_if(
+            instance.delete_protection,
+            "protection",
+            "cannot be deleted or rebuilt",
+        )
+        .with_if(instance.behavior.is_some(), "behavior", behavior(instance))
+        .with_if(instance.expires_at_ms > 0, "expires", expiry)
+        .with("created", time(instance.created_at_ms))
+        .with("-changed", time(instance.state_changed_at_ms))
+        .with("-generation", generations)
+        .with("-revision", instance.revision)
+}
+
+fn volume_line(volume: &Volume) -> String {
+    let state = enum_word(volume.state().as_str_name(), "VOLUME_STATE");
+    let place = or_dash(if volume.is_root {
+        "boot volume"
+    } else {
+        &volume.path
+    });
+    format!(
+        "{}: {}, {state}, {place}",
+        volume.name,
+        mib(volume.size_mib)
+    )
+}
+
+fn with_network_and_login(fields: Fields, instance: &Instance) -> Fields {
+    let address = format!(
+        "{} in {}",
+        or_dash(&instance.private_ip),
+        instance.network_id
+    );
+    let network = format!("{} ({})", instance.network_name, instance.subnet_id);
+    let network =
+        Value::link(network, "network", &instance.network_id).brief(&instance.network_name);
+    let sent = instance.internet_bytes_out;
+    let received = instance.internet_bytes_in;
+    let traffic = Value::from(format!("{sent} bytes out, {received} in"));
+    let traffic = traffic.brief(format!("{} out, {} in", bytes(sent), bytes(received)));
+    let has_outdated_keys =
+        ![SshKeyState::Unspecified, SshKeyState::Current].contains(&instance.ssh_key_state());
+    let fields = fields
+        .with("address", Value::code(address).brief(&instance.private_ip))
+        .with_if(!instance.network_name.is_empty(), "network", network)
+        .with("ipv6|IPv6 address", Value::code(&instance.ipv6))
+        .with(
+            "elastic|Elastic address",
+            Value::code(&instance.elastic_address),
+        );
+    crate::resource::network::exposed_port::describe(fields, &instance.exposed_ports)
+        .with(
+            "groups|Security groups",
+            instance.security_groups.join(", "),
+        )
+        .with_if(
+            sent > 0 || received > 0,
+            "internet|Internet traffic",
+            traffic,
+        )
+        .with("mac|MAC address", Value::code(&instance.mac_address))
+        .with("login user|User", Value::code(&instance.user))
+        .with("-ssh keys", instance.ssh_key_ids.join(", "))
+        .with_if(has_outdated_keys, "key update", key_state(instance))
+        .with("host key", Value::code(&instance.ssh_host_key_fingerprint))
+}
+
+fn behavior(instance: &Instance) -> String {
+    let behavior = instance.behavior.unwrap_or_default();
+    let parts = [
+        behavior
+            .metadata_without_token()
+            .then(|| "metadata without a token".to_owned()),
+        behavior
+            .metadata_hop_limit
+            .map(|hops| format!("metadata over {hops} hops")),
+        behavior
+            .delete_on_shutdown()
+            .then(|| "deleted when it shuts itself down".to_owned()),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_sleeping_instance_is_not_shown_as_free() {
+        let mut instance = Instance::default();
+        instance.set_state(InstanceState::Stopped);
+        assert_eq!(price_note(&instance), "only while it runs");
+        instance.set_state(InstanceState::Running);
+        assert_eq!(price_note(&instance), "");
+        instance.sleep.get_or_insert_default().asleep = true;
+        assert_eq!(price_note(&instance), "when awake; sleep has its own price");
+    }
+}

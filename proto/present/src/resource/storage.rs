@@ -1,0 +1,6 @@
+//! The views of images, volumes, snapshots and disk backups.
+
+pub mod backup;
+pub mod image;
+pub mod snapshot;
+pub mod volume;

@@ -1,0 +1,11 @@
+//! Tests of the control plane for the cluster's controllers, hosts, events and operations.
+
+pub mod abuse;
+pub mod cluster_backup;
+pub mod greedy;
+pub mod leader_kills;
+pub mod membership;
+pub mod partitions;
+pub mod renewal;
+pub mod shares;
+pub mod watch;

@@ -1,0 +1,4 @@
+//! Tests of the control plane for instances, their types, launch templates and scaling groups.
+
+pub mod replace;
+pub mod scaling_group;

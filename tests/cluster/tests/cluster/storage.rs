@@ -1,0 +1,6 @@
+//! Tests of the control plane for images, volumes, snapshots and disk backups.
+
+pub mod catalog;
+pub mod image_bucket;
+pub mod image_files;
+pub mod shared_images;

@@ -1,0 +1,12 @@
+//! End-to-end tests of images, volumes, snapshots and disk backups.
+
+pub mod backups;
+pub mod ceph;
+pub mod clone;
+pub mod full_disk;
+pub mod image_build;
+pub mod images;
+pub mod packed;
+pub mod slow_link;
+pub mod snapshot;
+pub mod volumes;
