@@ -111,7 +111,9 @@ async fn show(visit: Visit) -> Result<Page> {
         .disabled_if(network.subnets.len() > subnets_deleted_along, obstacle);
     Ok(Page::new(&network.name)
         .parent("Networks", "/networks")
-        .status(Value::from_view(resource::network::gateway(&network)))
+        .status(Value::from_view(resource::network::network::gateway(
+            &network,
+        )))
         .button(gateway)
         .button(
             button(&visit, &network, "Open its ACL", "open")
