@@ -2,6 +2,14 @@
 //! need not look at each host. On the same hosts, `Fleet::place` makes the same choice
 //! as `place::choose`; a property test checks that.
 //!
+//! The index divides hosts into *classes*, whose members differ for the filters only in free
+//! capacity and in whether they are ready or drained. Each class keeps a *census*, the totals of
+//! how full its hosts are, and sorted lists of candidates. A host is in it to one of three degrees:
+//!
+//! 1. Every host is a member of a class, from `Index::join` to `Index::leave`.
+//! 2. A host that is ready and not drained also counts in the census (`add_to_index`).
+//! 3. If it has no instance of the current *group* (the launch being placed), it is also listed.
+//!
 //! ```text
 //! start_group ─► place ─► reserve ─► place ─► reserve …     one launch
 //! upsert, remove                                            what the log says
@@ -25,18 +33,21 @@ pub struct Fleet {
     hosts: Vec<Host>,
     /// Where each host is in the index, in the order of `hosts`.
     slots: Vec<Slot>,
+    /// The position of each host in `hosts` and `slots`.
     ordinals: BTreeMap<NodeId, usize>,
     index: Index,
-    /// Hosts with instances of the current group. The index does not list them, because
-    /// every other host that fits is preferred to them, and there are few.
+    /// Hosts with instances of the current group. The index counts them in its census but keeps
+    /// them off its lists, because every other host that fits is preferred, and there are few.
     grouped: BTreeSet<NodeId>,
 }
 
+/// The fleet's record of where one host is in the index.
 #[derive(Debug, Clone, Copy)]
 struct Slot {
+    /// The number of the host's class, from `Index::join`.
     class: usize,
-    /// `None` for a host that is not ready or is drained, and therefore not in the
-    /// index.
+    /// What `Index::insert` recorded, which `Index::remove` needs to undo it. It is `None` for a
+    /// host that is not ready or is drained, and therefore neither counted nor listed.
     spot: Option<Spot>,
 }
 
@@ -61,6 +72,7 @@ impl Fleet {
     /// Adds a host, or replaces everything known about it, reservations included.
     pub fn upsert(&mut self, host: Host) {
         self.remove(host.id);
+        // `join` only assigns the class. `add_to_index` then counts and lists the host.
         let class = self.index.join(&host);
         self.ordinals.insert(host.id, self.hosts.len());
         self.slots.push(Slot { class, spot: None });
@@ -151,8 +163,7 @@ impl Fleet {
         });
     }
 
-    /// The best of the hosts with instances of the group, which the index does not
-    /// list.
+    /// The best of the hosts with instances of the group, which `Index::best` never returns.
     fn best_of_group(&self, request: &Request) -> Option<NodeId> {
         let census = self.index.census(request);
         let hosts = self.grouped.iter().filter_map(|id| self.host(*id));
@@ -173,7 +184,8 @@ impl Fleet {
         true
     }
 
-    /// Adds a host to the index if it can take instances.
+    /// Passes a host that is ready and not drained to the index. That includes a grouped host,
+    /// which `Index::insert` counts in the census but does not list.
     fn add_to_index(&mut self, ordinal: usize) {
         let host = &self.hosts[ordinal];
         let slot = &mut self.slots[ordinal];
@@ -185,6 +197,7 @@ impl Fleet {
         }
     }
 
+    /// Takes back `add_to_index`. The host stays a member of its class.
     fn remove_from_index(&mut self, ordinal: usize) {
         let host = &self.hosts[ordinal];
         let slot = &mut self.slots[ordinal];

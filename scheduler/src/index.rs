@@ -6,6 +6,8 @@
 //!
 //! Only hosts that are ready and not drained are in the index. Those with instances of
 //! the current group are counted but not listed; `fleet` looks at them one by one.
+//! "Counted" means added to the class's `Census`, the totals of how full its hosts are.
+//! "Listed" means entered in the class's sorted lists, which `Index::best` searches.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,7 +44,8 @@ struct Class {
     pack_empty: Order,
 }
 
-/// The position of a host in the lists of its class.
+/// What `Index::insert` recorded about a host: its share of the census and its position in the
+/// lists of its class. `Index::remove` takes back exactly that.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spot {
     /// False for a host with instances of the current group, which is only counted.
@@ -203,7 +206,8 @@ impl Index {
         }
     }
 
-    /// Adds a host to the lists of its class.
+    /// Adds a host to the census of its class and, unless it has instances of the current group,
+    /// to the lists.
     pub fn insert(&mut self, class: usize, host: &Host) -> Spot {
         let class = &mut self.classes[class];
         let (spread, pack) = levels(host);
@@ -228,7 +232,7 @@ impl Index {
         spot
     }
 
-    /// Removes a host from the lists of its class.
+    /// Takes back `insert`. The host stays a member of its class until `leave`.
     pub fn remove(&mut self, class: usize, id: NodeId, spot: Spot) {
         let class = &mut self.classes[class];
         class.census = class.census.minus(spot.census);

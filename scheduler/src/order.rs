@@ -1,6 +1,7 @@
 //! Hosts sorted by level, with a fast answer to the question which is the first with
 //! enough free capacity. Hosts are kept in blocks, and each block knows the largest
 //! free capacity in it, so a block of full hosts costs one comparison.
+//! A host's level is the part of its score that says how free or full it is (see `score`).
 //!
 //! Blocks are faster here than a tree: for ten thousand hosts there are about two
 //! hundred, next to each other in memory, and skipping one follows no pointer.

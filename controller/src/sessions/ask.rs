@@ -13,18 +13,24 @@ use super::attach::FromGuest;
 /// The inventory of a host with 10,000 instances is a quarter of this.
 const ANSWER_BYTES_MAX: usize = 12 << 20;
 
+/// No guest has to respond, so the host gets only `attach::GRACE` to open the stream.
+const GUEST_WAIT: Duration = Duration::ZERO;
+
 impl Agents {
-    /// Asks a host for the one message that a stream of this kind carries.
+    /// Asks a host for the one message that a stream of this kind carries. `project` is the one
+    /// whose limit of waiting streams applies, and `deadline` covers the whole exchange.
     pub async fn ask<M: prost::Message + Default>(
         &self,
-        place: (NodeId, ProjectId, InstanceId),
+        (node, project, instance): (NodeId, ProjectId, InstanceId),
         kind: Kind,
         deadline: Duration,
     ) -> Result<M, Status> {
         let asking = async {
-            let opening = self.open_stream_to(place, kind, Duration::ZERO);
+            let opening = self.open_stream_to((node, project, instance), kind, GUEST_WAIT);
             let mut attached = opening.await?;
             let mut bytes = Vec::new();
+            // `FromGuest` is any message from the agent's end of a stream. Here the host itself
+            // sends the answer in chunks, and anything but `Data` ends it.
             while let Some(FromGuest::Data(data)) = attached.up.next().await.transpose()? {
                 bytes.extend_from_slice(&data);
                 if bytes.len() > ANSWER_BYTES_MAX {

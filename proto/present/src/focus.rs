@@ -51,6 +51,10 @@ const COLUMNS: &[&str] = &[
 
 const ROUNDING: &str = "Allowances, tiers and rounding";
 
+const BYTES_PER_GIB: u128 = 1 << 30;
+const SECONDS_PER_HOUR: u128 = 3600;
+const MIB_SECONDS_PER_GIB_HOUR: u128 = 1024 * SECONDS_PER_HOUR;
+
 type Row = BTreeMap<&'static str, String>;
 
 /// One project's share of the month.
@@ -106,25 +110,25 @@ fn columns() -> impl Iterator<Item = (&'static str, &'static str)> {
     })
 }
 
-/// Returns the rows of one project. Its usage belongs to the first invoice, and later documents are
-/// listed with their own amounts.
+/// Returns the rows of one project. Its usage belongs to the first invoice, and every other
+/// document gets rows for its own amounts.
 fn project_rows(lines: &[&BillLine], documents: &[&Invoice]) -> Vec<Row> {
     let first_invoice = documents
         .iter()
         .position(|document| document.kind() != InvoiceKind::CreditNote);
     let number = first_invoice.map_or("", |at| documents[at].number.as_str());
-    let listed = sum(lines.iter().map(|line| line.amount_nanos));
+    let usage_rows_nanos = sum(lines.iter().map(|line| line.amount_nanos));
     let mut rows: Vec<Row> = lines.iter().map(|line| usage(line, number)).collect();
     // Usage that rounds to zero gets no invoice, so nothing is billed for it.
     if let (None, Some(line)) = (first_invoice, lines.first()) {
         let base = account(&line.project_id, &line.project_name, &line.day, "");
-        let nanos = listed.saturating_neg();
+        let nanos = usage_rows_nanos.saturating_neg();
         rows.extend(charge(&base, "Adjustment", ROUNDING, nanos));
     }
     for (at, document) in documents.iter().enumerate() {
         rows.extend(adjustments(
             document,
-            (first_invoice == Some(at)).then_some(listed),
+            (first_invoice == Some(at)).then_some(usage_rows_nanos),
         ));
     }
     rows
@@ -167,9 +171,9 @@ fn charge(base: &Row, category: &str, description: &str, nanos: i64) -> Option<R
     (nanos != 0).then_some(row)
 }
 
-/// Returns the rows that bring the usage rows to the document's gross total. `listed` is the sum of
-/// the usage rows, if they belong to this document.
-fn adjustments(document: &Invoice, listed: Option<i64>) -> Vec<Row> {
+/// Returns the rows that bring the usage rows to the document's gross total. `usage_rows_nanos` is
+/// the sum of the usage rows, if they belong to this document.
+fn adjustments(document: &Invoice, usage_rows_nanos: Option<i64>) -> Vec<Row> {
     let id = &document.project_id;
     let name = &document.project_name;
     let mut base = account(id, name, &document.first_day, &document.number);
@@ -186,8 +190,11 @@ fn adjustments(document: &Invoice, listed: Option<i64>) -> Vec<Row> {
         .iter()
         .partition(|line| line.kind() == InvoiceLineKind::Usage);
     let usage_nanos = sum(usage_lines.iter().map(|line| line.amount_nanos));
-    let mut rows = vec![match listed {
-        Some(listed) => row("Adjustment", ROUNDING, usage_nanos.saturating_sub(listed)),
+    let mut rows = vec![match usage_rows_nanos {
+        Some(rows_nanos) => {
+            let difference = usage_nanos.saturating_sub(rows_nanos);
+            row("Adjustment", ROUNDING, difference)
+        }
         None if is_credit_note => row("Adjustment", "Credited usage", usage_nanos),
         None => row("Adjustment", "Reissued usage", usage_nanos),
     }];
@@ -249,16 +256,28 @@ fn quantity(amount: u64, per_unit: u128) -> String {
 /// Returns the row of a bill line. `number` is that of its invoice, and empty if there is none.
 fn usage(line: &BillLine, number: &str) -> Row {
     let [category, subcategory, name, resource_type] = service(line);
-    let hourly = line.price_nanos_per_hour;
-    // The minimum charge is priced, but not consumed.
-    let (unit, per_unit, consumed, added, price) = if is_traffic(line) || name == "Traffic" {
-        ("GiB", 1 << 30, line.bytes_out, 0, line.price_nanos_per_gib)
-    } else if category == "Storage" {
-        ("GiB-Hours", 1024 * 3600, line.mib_seconds, 0, hourly)
+    // `is_traffic` looks at the price and the bytes, so it misses a traffic line where both are
+    // zero. The service's name catches that one.
+    let is_priced_per_gib = is_traffic(line) || name == "Traffic";
+    let is_storage = category == "Storage";
+    let (unit, per_unit, consumed) = if is_priced_per_gib {
+        ("GiB", BYTES_PER_GIB, line.bytes_out)
+    } else if is_storage {
+        ("GiB-Hours", MIB_SECONDS_PER_GIB_HOUR, line.mib_seconds)
     } else {
-        ("Hours", 3600, line.seconds, line.minimum_seconds, hourly)
+        ("Hours", SECONDS_PER_HOUR, line.seconds)
     };
-    let priced = consumed.saturating_add(added);
+    let price = if is_priced_per_gib {
+        line.price_nanos_per_gib
+    } else {
+        line.price_nanos_per_hour
+    };
+    // Only plain hours have a minimum charge. Its seconds are priced, but not consumed.
+    let priced = if is_priced_per_gib || is_storage {
+        consumed
+    } else {
+        consumed.saturating_add(line.minimum_seconds)
+    };
     let day = line.day.parse::<Date>().ok();
     let next = day.and_then(|day| day.tomorrow().ok());
     let tags = serde_json::to_string(&line.labels).ok();

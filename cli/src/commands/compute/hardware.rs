@@ -45,8 +45,10 @@ pub enum Firmware {
     Uefi,
 }
 
-/// Parses a value with `T`'s own rules, and lists the words of the first field in the help. The
-/// second field only selects `T`.
+/// A clap parser for an option whose value is one of a few words, such as `virtio` or `sata`.
+///
+/// The first field holds the words that the help shows; `T::from_str` alone decides what is
+/// accepted. The second field is never read: it lets the compiler infer `T` from any value.
 #[derive(Clone)]
 struct Words<T>(&'static [&'static str], T);
 
@@ -61,7 +63,10 @@ impl<T: std::str::FromStr<Err = String> + Clone + Send + Sync + 'static> TypedVa
         argument: Option<&clap::Arg>,
         value: &std::ffi::OsStr,
     ) -> Result<T, clap::Error> {
-        (|text: &str| text.parse::<T>()).parse_ref(command, argument, value)
+        // clap implements `TypedValueParser` for such closures. Its `parse_ref` checks for UTF-8
+        // and turns the message of `T::from_str` into an error that names the option.
+        let parser = |text: &str| text.parse::<T>();
+        parser.parse_ref(command, argument, value)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

@@ -220,6 +220,9 @@ impl ClusterService for Service {
             .map(Response::new)
     }
 
+    /// Accepts cluster time after a jump of more than `clock::GAP_MS_MAX`. A long outage looks the
+    /// same as wrong clocks, so until an administrator confirms the time, no month closes, no
+    /// spending limit acts and no instance expires.
     async fn confirm_clock(
         &self,
         request: Request<v1::ConfirmClockRequest>,
@@ -232,6 +235,8 @@ impl ClusterService for Service {
         Ok(Response::new(v1::ConfirmClockResponse {}))
     }
 
+    /// Lists where the instances and local volumes that the hosts have differ from those that the
+    /// replicated state places on them.
     async fn list_differences(
         &self,
         _request: Request<v1::ListDifferencesRequest>,
@@ -241,6 +246,7 @@ impl ClusterService for Service {
             .map(Response::new)
     }
 
+    /// Makes the state follow an instance or volume that a host has. Nothing is deleted.
     async fn adopt_disk(
         &self,
         request: Request<v1::AdoptDiskRequest>,
@@ -367,28 +373,31 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Reply<v1::TransferLeadershipResponse> {
-        // A dry run names its target in a field of its own, which is 0 in a real request.
+        // This request has no request ID that could mark a dry run, and release 0.2.0 would ignore
+        // an unknown flag and really transfer. So a dry run names its target in a field of its own
+        // and leaves `member_id` at 0, which 0.2.0 refuses.
         let dry_run_target = request.get_ref().dry_run_member_id;
-        let to = if dry_run_target == 0 {
-            request.get_ref().member_id
-        } else {
+        let is_dry_run = dry_run_target != 0;
+        let target = if is_dry_run {
             dry_run_target
+        } else {
+            request.get_ref().member_id
         };
         let raft = self.context.raft.status();
-        if !is_voter(&raft, to) {
+        if !is_voter(&raft, target) {
             return Err(status::invalid("member_id", "a voter of this cluster"));
         }
-        if dry_run_target != 0 {
+        if is_dry_run {
             return Err(mutate::dry_run_passed());
         }
-        if raft.leader == Some(to) {
+        if raft.leader == Some(target) {
             return Ok(Response::new(v1::TransferLeadershipResponse {}));
         }
         if !raft.is_leader() {
             // The client tries the other endpoints until it reaches the leader.
             return Err(not_leader(raft.leader));
         }
-        match self.context.raft.transfer_leader(Some(to)).await {
+        match self.context.raft.transfer_leader(Some(target)).await {
             Ok(_) => Ok(Response::new(v1::TransferLeadershipResponse {})),
             Err(error) => Err(status::unavailable(&error)),
         }

@@ -87,16 +87,21 @@ fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_
     Ok(())
 }
 
-/// Returns no hosts if `up` exited before it created any.
+/// Returns the hosts of the cluster's testbed: the network namespaces that emulate hosts on this
+/// computer. `--cell` is the agent's option for the cluster's ID.
+///
+/// The list is empty whenever `testbed show` fails. That is expected if `up` exited before it
+/// created the hosts, but any other failure, such as an unreadable state file, looks the same.
 fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
     command.args(["testbed", "show", "--cell", &cluster.id]);
     match output(&mut command, "looking for the hosts") {
-        Ok(out) => serde_json::from_slice(&out).context("the testbed's answer"),
+        Ok(json) => serde_json::from_slice(&json).context("the testbed's answer"),
         Err(_) => Ok(Vec::new()),
     }
 }
 
+/// Deletes the emulated hosts (see `hosts`), and then the cluster's directory.
 fn purge(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
     let mut command = Command::new(binary("cloud-agent")?);
     output(
