@@ -16,6 +16,7 @@ pub fn parse_url(text: &str) -> Result<Url, String> {
     let is_short = |url: &Url| url.as_str().len() <= WEBHOOK_URL_BYTES_MAX;
     // The length is checked before and after parsing, because percent-encoding can add to it.
     let url = Some(text).filter(|text| text.len() <= WEBHOOK_URL_BYTES_MAX);
+    let url = url.and_then(|text| Url::parse(text).ok());
     url.filter(is_http).filter(is_short).ok_or_else(|| {
         format!("a URL such as https://example.com/hook, of at most {WEBHOOK_URL_BYTES_MAX} bytes")
     })

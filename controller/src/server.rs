@@ -363,7 +363,7 @@ fn serve(
 }
 
 fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::Result<Serving> {
-    use api::join;
+    use api::cluster::join;
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(async move {
         let serving = tonic_health::ServingStatus::Serving;

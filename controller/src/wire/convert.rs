@@ -55,7 +55,7 @@ pub fn instance_type(
     size: &state::InstanceType,
 ) -> v1::InstanceType {
     let limits = size.disk_limits.unwrap_or_default();
-    let aliases = state::books::current(state).type_aliases.iter();
+    let aliases = state::billing::books::current(state).type_aliases.iter();
     v1::InstanceType {
         name: size.name.clone(),
         vcpus: size.vcpus,
@@ -69,7 +69,7 @@ pub fn instance_type(
         nested_virtualization: !size.for_containers && !size.without_nesting,
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
-        retired: state::instance_type::is_retired(state, &size.name),
+        retired: state::compute::instance_type::is_retired(state, &size.name),
         aliases: aliases
             .filter(|(_, name)| **name == size.name)
             .map(|(alias, _)| alias.clone())
@@ -112,8 +112,8 @@ pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mi
 
 /// What more of a resource adds to the project's month.
 pub fn added_monthly(state: &State, project: ProjectId, resource: &str, size: u64) -> Nanos {
-    let runs =
-        state::ledger::totals::open_runs(state, project).filter(|run| run.resource == resource);
+    let runs = state::billing::ledger::totals::open_runs(state, project)
+        .filter(|run| run.resource == resource);
     let held = runs.map(|run| run.size).fold(0, u64::saturating_add);
     quote(state, project).monthly(resource, size, Some(held))
 }
@@ -233,9 +233,9 @@ fn quota(quota: &state::Quota) -> v1::Quota {
 
 pub fn project(state: &State, project: &state::Project) -> v1::Project {
     let used = state.project_use(project.id);
-    let keys = state::ssh_key::of_project(state, project.id).count();
-    let images = state::image::of_project(state, project.id).count();
-    let addresses = state::address::of_project(state, project.id).count();
+    let keys = state::identity::ssh_key::of_project(state, project.id).count();
+    let images = state::storage::image::of_project(state, project.id).count();
+    let addresses = state::network::address::of_project(state, project.id).count();
     v1::Project {
         id: project.id.to_string(),
         name: project.name.to_string(),
@@ -248,9 +248,12 @@ pub fn project(state: &State, project: &state::Project) -> v1::Project {
             ssh_keys: keys as u64,
             images: images as u64,
             addresses: addresses as u64,
-            exposed_ports: state::exposed_port::owned_by(state, (Kind::Project, project.id.0))
-                .count() as u64,
-            image_mib: state::upload::bytes(state, project).div_ceil(1024 * 1024),
+            exposed_ports: state::network::exposed_port::owned_by(
+                state,
+                (Kind::Project, project.id.0),
+            )
+            .count() as u64,
+            image_mib: state::storage::upload::bytes(state, project).div_ceil(1024 * 1024),
         }),
         created_at_ms: project.created_at.0,
         revision: project.revision,
@@ -327,7 +330,7 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
         created_at_ms: key.created_at.0,
         expires_at_ms: key.expires_at.map_or(0, |end| end.0),
         revision: key.revision,
-        asleep: state::access_key::is_asleep(state, key),
+        asleep: state::identity::access_key::is_asleep(state, key),
     }
 }
 
@@ -402,9 +405,10 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
 
 pub fn launch_template(
     state: &State,
-    template: &state::launch_template::LaunchTemplate,
+    template: &state::compute::launch_template::LaunchTemplate,
 ) -> v1::LaunchTemplate {
-    let latest = state::launch_template::versions(state, template.project, template.id).last();
+    let latest =
+        state::compute::launch_template::versions(state, template.project, template.id).last();
     v1::LaunchTemplate {
         id: template.id.to_string(),
         project_id: template.project.to_string(),

@@ -29,7 +29,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
-    let volumes = state::volume::of_instance(state, instance.id);
+    let volumes = state::storage::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
     let is_vm = image.is_some_and(|image| !image.is_for_containers());
     let price = price_of(state, project, &instance.instance_type, instance.disk);

@@ -59,14 +59,15 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
 
 pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
     let record = state.networks.get(&network);
-    let table = record.map(|record| state::route_table::of_subnet(state, record, subnet.id));
+    let table =
+        record.map(|record| state::network::route_table::of_subnet(state, record, subnet.id));
     v1::Subnet {
         id: subnet.id.to_string(),
         network_id: network.to_string(),
         name: subnet.name.clone(),
         cidr: subnet.range.to_string(),
         gateway: subnet.gateway.to_string(),
-        addresses_free: state::subnet::count_free(state, network, subnet.range),
+        addresses_free: state::network::subnet::count_free(state, network, subnet.range),
         created_at_ms: subnet.created_at.0,
         revision: subnet.revision,
         labels: labels(state, Kind::Subnet, subnet.id.0),
@@ -92,7 +93,7 @@ pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
 
 /// The subnet that an address of a network lies in.
 pub fn subnet_of(state: &State, network: &state::Network, address: u32) -> SubnetId {
-    let subnet = state::subnet::around(state, network, address);
+    let subnet = state::network::subnet::around(state, network, address);
     subnet.map_or(first_id(network.id), |subnet| subnet.id)
 }
 
@@ -133,7 +134,7 @@ pub fn route_table(state: &State, table: &RouteTable) -> v1::RouteTable {
 }
 
 pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::SecurityGroup {
-    let instances = state::security_group::instance_count(state, group.id);
+    let instances = state::network::security_group::instance_count(state, group.id);
     v1::SecurityGroup {
         id: group.id.to_string(),
         project_id: group.project.to_string(),
@@ -144,7 +145,7 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
             .map(|record| rule(state, record))
             .collect(),
         instances: u32::try_from(instances).unwrap_or(u32::MAX),
-        is_default: group.id == state::security_group::default_id(group.project),
+        is_default: group.id == state::network::security_group::default_id(group.project),
         created_at_ms: group.created_at.0,
         revision: group.revision,
         labels: labels(state, Kind::SecurityGroup, group.id.0),
@@ -199,7 +200,7 @@ fn rule(state: &State, rule: &state::SecurityRule) -> v1::SecurityRule {
 pub fn address(state: &State, address: &state::Address) -> v1::Address {
     let (mut instance_id, mut load_balancer_id) = Default::default();
     let target_name;
-    let nat = state::nat_gateway::owned_by(state, (Kind::Address, address.id.0)).next();
+    let nat = state::network::nat_gateway::owned_by(state, (Kind::Address, address.id.0)).next();
     match address.target {
         Some(AddressTarget::Instance(id)) => {
             let instance = state.instances.get(&id);
@@ -301,7 +302,7 @@ fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {
 
 /// Fills in an instance's network fields.
 pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
-    let groups = state::security_group::of_instance(state, instance);
+    let groups = state::network::security_group::of_instance(state, instance);
     message.ipv6 = instance.ipv6().to_string();
     message.public_ipv6 = instance.public_ipv6.is_some();
     message.mtu = instance.mtu();
@@ -324,7 +325,10 @@ pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &
     }
 }
 
-pub fn nat_gateway(state: &State, gateway: &state::nat_gateway::NatGateway) -> v1::NatGateway {
+pub fn nat_gateway(
+    state: &State,
+    gateway: &state::network::nat_gateway::NatGateway,
+) -> v1::NatGateway {
     v1::NatGateway {
         id: gateway.id.to_string(),
         project_id: gateway.project.to_string(),
@@ -345,7 +349,10 @@ pub fn nat_gateway(state: &State, gateway: &state::nat_gateway::NatGateway) -> v
     }
 }
 
-pub fn prefix_list(state: &State, list: &state::prefix_list::PrefixList) -> v1::PrefixList {
+pub fn prefix_list(
+    state: &State,
+    list: &state::network::prefix_list::PrefixList,
+) -> v1::PrefixList {
     v1::PrefixList {
         id: list.id.to_string(),
         project_id: list.project.to_string(),
