@@ -193,7 +193,7 @@ mod test {
         let [flooder, other] = [1, 2].map(|host| Some(IpAddr::from([192, 0, 2, host])));
         let endless = || Body::from_stream(futures::stream::pending::<std::io::Result<Vec<u8>>>());
         let mut flood: Vec<_> = (0..200)
-            .map(|_| Box::pin(read(endless(), flooder)))
+            .map(|_| Box::pin(read_body(endless(), flooder)))
             .collect();
         assert!(
             flood
@@ -201,7 +201,7 @@ mod test {
                 .all(|reading| reading.now_or_never().is_none())
         );
         let is_read = |from| {
-            read(vec![0; 100 << 10].into(), from)
+            read_body(vec![0; 100 << 10].into(), from)
                 .now_or_never()
                 .is_some()
         };

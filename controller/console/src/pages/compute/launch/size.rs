@@ -159,9 +159,9 @@ mod test {
             memory_mib: 1024,
             ..InstanceType::default()
         };
-        assert_eq!(beyond(&quota, &size, 0, 2), None);
+        assert_eq!(exceeded_quota(&quota, &size, 0, 2), None);
         for count in [3, u32::MAX] {
-            let reason = beyond(&quota, &size, 0, count);
+            let reason = exceeded_quota(&quota, &size, 0, count);
             assert_eq!(reason.as_deref(), Some("Memory quota: 2 GiB left"));
         }
     }
