@@ -118,9 +118,13 @@ pub fn delete(cluster: &str) -> io::Result<()> {
     restore_forwarding()
 }
 
+/// Returns no hosts if the testbed does not exist, as after a reboot.
 pub fn hosts(cluster: &str) -> io::Result<Vec<EmulatedHost>> {
     check(cluster)?;
-    let bytes = std::fs::read(state_file(cluster))?;
+    let bytes = match std::fs::read(state_file(cluster)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        read => read?,
+    };
     let state: State = serde_json::from_slice(&bytes)?;
     Ok(state.hosts)
 }
@@ -305,6 +309,10 @@ mod test {
                 .expect("list")
                 .is_empty()
         );
-        assert!(hosts(&cluster).is_err());
+        assert_eq!(hosts(&cluster).expect("absent"), []);
+        std::fs::write(state_file(&cluster), "damaged").expect("written");
+        let damaged = hosts(&cluster);
+        std::fs::remove_file(state_file(&cluster)).expect("removed");
+        assert!(damaged.is_err());
     }
 }

@@ -90,15 +90,12 @@ fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_
 /// Returns the hosts of the cluster's testbed: the network namespaces that emulate hosts on this
 /// computer. `--cell` is the agent's option for the cluster's ID.
 ///
-/// The list is empty whenever `testbed show` fails. That is expected if `up` exited before it
-/// created the hosts, but any other failure, such as an unreadable state file, looks the same.
+/// The list is empty if `up` exited before it created the hosts.
 fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
     command.args(["testbed", "show", "--cell", &cluster.id]);
-    match output(&mut command, "looking for the hosts") {
-        Ok(json) => serde_json::from_slice(&json).context("the testbed's answer"),
-        Err(_) => Ok(Vec::new()),
-    }
+        let json = output(&mut command, "looking for the hosts")?;
+    serde_json::from_slice(&json).context("the testbed's answer")
 }
 
 /// Deletes the emulated hosts (see `hosts`), and then the cluster's directory.
