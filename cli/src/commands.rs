@@ -18,6 +18,7 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
 
+use self::compute::{guest_access, instance};
 use crate::args::{Cli, Global};
 use crate::config::Locations;
 use crate::names;
@@ -65,21 +66,21 @@ pub enum Command {
     InstallPackages(cluster::install_packages::InstallPackages),
     /// Show controllers, nodes, instances and the bill so far.
     Status,
-    Launch(compute::instance::args::Launch),
-    Clone(compute::instance::args::Clone),
+    Launch(instance::args::Launch),
+    Clone(instance::args::Clone),
     #[command(visible_alias = "ls")]
-    List(compute::instance::args::List),
-    Show(compute::instance::args::Show),
-    Identity(compute::instance::args::Identity),
+    List(instance::args::List),
+    Show(instance::args::Show),
+    Identity(instance::args::Identity),
     /// Start stopped or failed instances.
-    Start(compute::instance::args::Change),
+    Start(instance::args::Change),
     /// Stop instances, keeping their disks and addresses.
     ///
     /// Requests a shutdown, and forces the instance off after 30 s. Billing ends
     /// when the request is committed.
-    Stop(compute::instance::args::ForceChange),
+    Stop(instance::args::ForceChange),
     /// Shut instances down and boot them again on the same host.
-    Reboot(compute::instance::args::ForceChange),
+    Reboot(instance::args::ForceChange),
     #[command(flatten)]
     Sleep(compute::sleep::Verb),
     Resize(compute::resize::Resize),
@@ -96,16 +97,16 @@ pub enum Command {
     /// when the request is committed. Volumes are kept, except those from
     /// `--new-volume` or with `--delete-with-instance`.
     #[command(visible_alias = "rm")]
-    Delete(compute::instance::args::Change),
-    Ssh(compute::guest_access::ssh::args::Ssh),
-    Exec(compute::guest_access::exec::args::Exec),
-    Cp(compute::guest_access::cp::args::Cp),
-    Console(compute::instance::args::Console),
-    Scp(compute::guest_access::ssh::args::Scp),
-    Logs(compute::instance::args::Logs),
-    PortForward(compute::guest_access::port_forward::PortForward),
-    SshConfig(compute::guest_access::ssh::config::SshConfig),
-    Inventory(compute::guest_access::ssh::inventory::Inventory),
+    Delete(instance::args::Change),
+    Ssh(guest_access::ssh::args::Ssh),
+    Exec(guest_access::exec::args::Exec),
+    Cp(guest_access::cp::args::Cp),
+    Console(instance::args::Console),
+    Scp(guest_access::ssh::args::Scp),
+    Logs(instance::args::Logs),
+    PortForward(guest_access::port_forward::PortForward),
+    SshConfig(guest_access::ssh::config::SshConfig),
+    Inventory(guest_access::ssh::inventory::Inventory),
     #[command(flatten)]
     People(People),
     Why(cluster::event::args::Why),
@@ -181,7 +182,7 @@ pub enum Command {
     Doctor(cluster::doctor::args::Doctor),
     Join(cluster::join::args::Join),
     #[command(hide = true)]
-    Tunnel(compute::guest_access::ssh::args::Tunnel),
+    Tunnel(guest_access::ssh::args::Tunnel),
 }
 
 // The commands that keep, copy and move disks. No doc comment: clap would show it as the program's.
@@ -201,9 +202,9 @@ pub enum Disks {
 
 #[derive(Debug, Subcommand)]
 pub enum Vm {
-    Screen(compute::guest_access::screen::Screen),
-    Screenshot(compute::guest_access::screen::Screenshot),
-    Password(compute::guest_access::password::Password),
+    Screen(guest_access::screen::Screen),
+    Screenshot(guest_access::screen::Screenshot),
+    Password(guest_access::password::Password),
     Rescue(compute::rescue::Rescue),
     Unrescue(compute::rescue::Unrescue),
     #[command(subcommand)]
@@ -308,12 +309,12 @@ async fn suggest(app: &App, error: Error) -> Error {
 
 async fn dispatch(app: &App, command: Command) -> Result<u8> {
     match command {
-        Command::Ssh(args) => return compute::guest_access::ssh::run(app, args).await,
-        Command::Exec(args) => return compute::guest_access::exec::run(app, args).await,
-        Command::Scp(args) => return compute::guest_access::scp::run(app, args).await,
+        Command::Ssh(args) => return guest_access::ssh::run(app, args).await,
+        Command::Exec(args) => return guest_access::exec::run(app, args).await,
+        Command::Scp(args) => return guest_access::scp::run(app, args).await,
         Command::Bill(args) => return billing::bill::run(app, args).await,
         Command::Doctor(args) => return cluster::doctor::run(app, &args).await,
-        Command::Cp(args) => compute::guest_access::cp::run(app, args).await?,
+        Command::Cp(args) => guest_access::cp::run(app, args).await?,
         Command::Init(args) => cluster::init::run(app, args).await?,
         Command::InstallPackages(args) => cluster::install_packages::run(&args)?,
         Command::Up(args) => cluster::up::run(app, args).await?,
@@ -323,30 +324,26 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Launch(args) => compute::launch::run(app, args).await?,
         Command::Clone(args) => compute::clone::run(app, args).await?,
         Command::Identity(args) => compute::identity::run(app, args).await?,
-        Command::List(args) => compute::instance::list(app, args).await?,
-        Command::Show(args) => compute::instance::show(app, args).await?,
-        Command::Start(args) => compute::instance::change(app, Start, args, false).await?,
-        Command::Delete(args) => compute::instance::change(app, Delete, args, false).await?,
-        Command::Stop(args) => {
-            compute::instance::change(app, Stop, args.change, args.force).await?
-        }
-        Command::Reboot(args) => {
-            compute::instance::change(app, Reboot, args.change, args.force).await?
-        }
+        Command::List(args) => instance::list(app, args).await?,
+        Command::Show(args) => instance::show(app, args).await?,
+        Command::Start(args) => instance::change(app, Start, args, false).await?,
+        Command::Delete(args) => instance::change(app, Delete, args, false).await?,
+        Command::Stop(args) => instance::change(app, Stop, args.change, args.force).await?,
+        Command::Reboot(args) => instance::change(app, Reboot, args.change, args.force).await?,
         Command::Sleep(verb) => compute::sleep::run(app, verb).await?,
         Command::Rename(args) => compute::update::rename(app, args).await?,
         Command::Update(args) => compute::update::update(app, args).await?,
         Command::Rebuild(args) => compute::update::rebuild(app, args).await?,
         Command::Label(args) => label::run(app, args).await?,
         Command::Top(args) => compute::top::run(app, args).await?,
-        Command::PortForward(args) => compute::guest_access::port_forward::run(app, args).await?,
-        Command::SshConfig(args) => compute::guest_access::ssh::config::run(app, args).await?,
-        Command::Inventory(args) => compute::guest_access::ssh::inventory::run(app, args).await?,
+        Command::PortForward(args) => guest_access::port_forward::run(app, args).await?,
+        Command::SshConfig(args) => guest_access::ssh::config::run(app, args).await?,
+        Command::Inventory(args) => guest_access::ssh::inventory::run(app, args).await?,
         Command::People(command) => dispatch_people(app, command).await?,
         Command::Resize(args) => compute::resize::run(app, args).await?,
-        Command::Console(args) => compute::guest_access::console::run(app, args).await?,
+        Command::Console(args) => guest_access::console::run(app, args).await?,
         Command::Vm(command) => dispatch_vm(app, command).await?,
-        Command::Logs(args) => compute::guest_access::logs::run(app, args).await?,
+        Command::Logs(args) => guest_access::logs::run(app, args).await?,
         Command::ScalingGroup(verb) => compute::scaling_group::run(app, verb).await?,
         Command::Scale(args) => compute::scaling_group::scale(app, args).await?,
         Command::Image(verb) => storage::image::run(app, verb).await?,
@@ -376,16 +373,16 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::WhoAmI => identity::whoami::run(app).await?,
         Command::Local(command) => dispatch_local(app, command).await?,
         Command::Join(args) => cluster::join::run(app, args).await?,
-        Command::Tunnel(args) => compute::guest_access::tunnel::run(app, args).await?,
+        Command::Tunnel(args) => guest_access::tunnel::run(app, args).await?,
     }
     Ok(0)
 }
 
 async fn dispatch_vm(app: &App, command: Vm) -> Result<()> {
     match command {
-        Vm::Screen(args) => compute::guest_access::screen::run(app, args).await,
-        Vm::Screenshot(args) => compute::guest_access::screen::screenshot(app, args).await,
-        Vm::Password(args) => compute::guest_access::password::run(app, args).await,
+        Vm::Screen(args) => guest_access::screen::run(app, args).await,
+        Vm::Screenshot(args) => guest_access::screen::screenshot(app, args).await,
+        Vm::Password(args) => guest_access::password::run(app, args).await,
         Vm::Rescue(args) => compute::rescue::begin(app, args).await,
         Vm::Unrescue(args) => compute::rescue::end(app, args).await,
         Vm::Cd(verb) => compute::cd::run(app, verb).await,

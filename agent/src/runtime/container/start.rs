@@ -17,6 +17,7 @@ use crate::sandbox::jail::View;
 use crate::sandbox::record::Record;
 use crate::sandbox::spawn::Launch;
 use crate::sandbox::{Host, socket};
+use crate::volume::Disk;
 
 /// A container whose shim waits for its port. The shim exits if this is dropped.
 pub struct Unconnected {
@@ -53,14 +54,7 @@ pub async fn assemble(
     let root = spec
         .root_volume
         .map_or(local_disk, |id| host.volumes.file(id));
-    // A Ceph volume's file may block.
-    let (disk, data) = blocking("open disk", move || {
-        let open = |path: &PathBuf| File::options().read(true).write(true).open(path);
-        let data = disks.into_iter().filter(|disk| disk.user.slot.is_some());
-        let data = data.map(|disk| Ok((open(&disk.file)?, disk)));
-        Ok((open(&root)?, data.collect::<io::Result<Vec<_>>>()?))
-    })
-    .await?;
+    let (disk, data) = open_disks(root, disks).await?;
     let first_uid = namespaces::first_uid(record.uid);
     let spaces = blocking("create namespaces", move || Spaces::create(first_uid)).await?;
     let inside = spaces.network.try_clone().map_err(fault("make port"))?;
@@ -117,6 +111,21 @@ pub async fn assemble(
             connected_writer,
         },
     ))
+}
+
+/// Opens the root disk, and the file of each volume that is attached as a data disk.
+async fn open_disks(
+    root: PathBuf,
+    disks: Vec<Disk>,
+) -> Result<(File, Vec<(File, Disk)>), DriverError> {
+    // A Ceph volume's file may block.
+    blocking("open disk", move || {
+        let open = |path: &PathBuf| File::options().read(true).write(true).open(path);
+        let data = disks.into_iter().filter(|disk| disk.user.slot.is_some());
+        let data = data.map(|disk| Ok((open(&disk.file)?, disk)));
+        Ok((open(&root)?, data.collect::<io::Result<Vec<_>>>()?))
+    })
+    .await
 }
 
 fn order(spec: &GuestSpec, files: Descriptors, first_uid: u32, gauges: Gauges) -> Order {

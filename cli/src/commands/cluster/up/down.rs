@@ -94,7 +94,7 @@ fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_
 fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
     command.args(["testbed", "show", "--cell", &cluster.id]);
-        let json = output(&mut command, "looking for the hosts")?;
+    let json = output(&mut command, "looking for the hosts")?;
     serde_json::from_slice(&json).context("the testbed's answer")
 }
 

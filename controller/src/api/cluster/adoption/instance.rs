@@ -100,10 +100,8 @@ fn record(
     let id = new.id;
     let project = network.project;
     if held.has_root_volume {
-        return Err(refuse(
-            id,
-            "boots from a volume; discard it, and adopt that volume",
-        ));
+        let why = "boots from a volume; discard it, and adopt that volume";
+        return Err(refuse(id, why));
     }
     let size = size(state, image, held).map_err(|why| refuse(id, &why))?;
     let malformed = || refuse(id, "has a malformed record on its host");
