@@ -85,6 +85,7 @@ impl World {
     pub(crate) fn check_runs(&mut self, agent: usize) {
         let is_acknowledged = self.is_acknowledged(agent);
         let sim_agent = &self.agents[agent];
+        let host = &sim_agent.host;
         let runs = &mut self.check.runs;
         runs.liars.extend(sim_agent.lies.then_some(agent));
         let (ticked_ms, mut before) = runs.hosts.remove(&agent).unwrap_or_default();
@@ -93,20 +94,14 @@ impl World {
         }
         let state = self.check.reference.state();
         let mut watched = BTreeMap::new();
-        for instance in state
-            .instances_on(sim_agent.node)
-            .filter(|instance| follows_its_host(state, instance))
-        {
+        let instances = state.instances_on(sim_agent.node);
+        for instance in instances.filter(|instance| follows_its_host(state, instance)) {
             let id = instance.id;
             let is_wanted = instance.desired == DesiredState::Running;
-            let guest = sim_agent
-                .host
-                .guests
-                .get(&id)
-                .filter(|guest| !guest.is_incoming);
+            let guest = host.guests.get(&id).filter(|guest| !guest.is_incoming);
             let is_alive = guest.is_some_and(|guest| guest.executes());
-            let sleeps = sim_agent.host.sleepers.is_asleep(id);
-            let executes = is_alive && !sleeps && !sim_agent.host.paused.contains(&id);
+            let sleeps = host.sleepers.is_asleep(id);
+            let executes = is_alive && !sleeps && !host.paused.contains(&id);
             let last = before.get(&id);
             let run = guest.and_then(|guest| guest.run.clone());
             // A start during a shutdown does not extend the old guest's grace period.
@@ -119,7 +114,7 @@ impl World {
             // In a reboot into another type, the grace period begins at the power button. It ends
             // before the host's if cluster time is catching up.
             let is_retyped =
-                instance.state == InstanceState::Pending && sim_agent.host.sleepers.shuts_down(id);
+                instance.state == InstanceState::Pending && host.sleepers.shuts_down(id);
             let (wanted_at, boot) = match last {
                 Some(last) if !is_wanted || is_retyped || is_replaced(last) => {
                     (last.wanted_at, last.boot.clone())
@@ -128,13 +123,10 @@ impl World {
                 None if !is_wanted || is_alive && instance.state != InstanceState::Running => {
                     continue;
                 }
-                _ => (
-                    state.time,
-                    Boot {
-                        run,
-                        generation: instance.generation,
-                    },
-                ),
+                _ => {
+                    let generation = instance.generation;
+                    (state.time, Boot { run, generation })
+                }
             };
             let is_metered = instance.is_metered(state);
             let is_wrong = match executes {
@@ -142,27 +134,24 @@ impl World {
                 // A guest that reboots stays `running`.
                 false => is_metered && (sleeps || !is_wanted),
             };
-            let wrong_ticks =
-                match is_wrong && is_acknowledged && sim_agent.host.sleepers.is_acknowledged(id) {
-                    true => last.map_or(0, |last| last.wrong_ticks) + 1,
-                    false => 0,
-                };
+            let wrong_ticks = match is_wrong && is_acknowledged && host.sleepers.is_acknowledged(id)
+            {
+                true => last.map_or(0, |last| last.wrong_ticks) + 1,
+                false => 0,
+            };
             hold("D12", wrong_ticks <= TICKS_MAX, || {
                 format!("{id} executes: {executes}, is metered: {is_metered}; {instance:?}")
             });
             if executes && is_metered && !is_wanted {
-                self.check
-                    .marks
-                    .hit("a guest was billed while it shut down");
+                let marks = &mut self.check.marks;
+                marks.hit("a guest was billed while it shut down");
             }
-            watched.insert(
-                id,
-                Watched {
-                    wanted_at,
-                    boot,
-                    wrong_ticks,
-                },
-            );
+            let watch = Watched {
+                wanted_at,
+                boot,
+                wrong_ticks,
+            };
+            watched.insert(id, watch);
         }
         runs.hosts.insert(agent, (self.now_ms, watched));
     }
