@@ -151,8 +151,7 @@ fn serve(world: &World, server: &str) -> Result<()> {
 fn passes(world: &World, protocol: &str, to: SocketAddr) -> Result<bool> {
     let host = to.ip().to_string();
     let port = to.port();
-    let (link, _) = host.rsplit_once('.').context("IPv4")?;
-    let line = format!("explain-path {link}.1 {host} --protocol {protocol} --port {port}");
+    let line = format!("explain-path internet {host} --protocol {protocol} --port {port}");
     Ok(world.json(&line)?["passes"] == true)
 }
 

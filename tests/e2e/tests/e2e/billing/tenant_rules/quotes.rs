@@ -167,6 +167,7 @@ impl Tenant<'_> {
         let size = format!("{}M", self.random.random_range(1024..8000));
         let form = self.visitor.form("/p/default/volumes/create")?;
         let form = form.with("name", "data").with("size_mib", &size);
+        let form = form.with("backend", "local");
         let preview = self.visitor.submit(&form.with("_preview", "1"))?;
         let volume_nanos = added_hourly_nanos(&preview.body)?;
         self.visitor.submit(&form)?.with_status(303)?;
