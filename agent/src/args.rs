@@ -41,6 +41,9 @@ pub enum Command {
     /// file as standard input.
     #[command(hide = true)]
     Fencer {
+        /// How long after the deadline the guest may run.
+        #[arg(long, default_value_t = 0)]
+        extension_ms: u64,
         /// Process id of the guest, which is a child of this process.
         pid: u32,
     },

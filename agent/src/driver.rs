@@ -11,7 +11,6 @@ pub mod starts;
 pub mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +29,8 @@ use crate::runtime::{Allocate, DiskCopy};
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::GuestEnded;
 use crate::sleep::Sleepers;
+use crate::volume::DiskId;
+use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{Sources, VolumeSpec};
 
 const UNSUPPORTED: &str = "not supported by this driver";
@@ -41,14 +42,6 @@ pub enum Recovered {
     Prepared(Box<GuestSpec>),
     /// The instance runs, and the driver watches its process again.
     Running(Box<GuestSpec>, Run),
-}
-
-/// A disk that can be backed up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DiskId {
-    /// The root disk that an instance has in this placement, as opposed to a volume.
-    Own(InstanceId, PlacementEpoch),
-    Volume(VolumeId),
 }
 
 /// Whether a guest's keys are final.
@@ -80,6 +73,17 @@ pub trait Driver: Send + Sync + 'static {
     fn recover(
         &self,
     ) -> impl Future<Output = Result<(Vec<Recovered>, Vec<String>), DriverError>> + Send;
+
+    /// Fills the instance's own disk from its backup, if it has one and the disk does not exist.
+    /// Dropping the future leaves nothing behind.
+    fn fetch_disk(
+        &self,
+        _spec: &GuestSpec,
+        _files: &ImageFiles,
+        _sources: &dyn Sources,
+    ) -> impl Future<Output = Result<(), DriverError>> + Send {
+        std::future::ready(Ok(()))
+    }
 
     /// Waits until the instance may start, for example while its image's boot snapshot is built.
     /// Changes nothing, so it can be cancelled at any time.
@@ -206,8 +210,8 @@ pub trait Driver: Send + Sync + 'static {
     /// to one instance.
     fn copy_raw(
         &self,
-        disks: &[DiskId],
-    ) -> impl Future<Output = Result<(Vec<File>, DiskUse), DriverError>> + Send {
+        disks: &[(DiskId, Tracking)],
+    ) -> impl Future<Output = Result<(Vec<RawCopy>, DiskUse), DriverError>> + Send {
         let _ = disks;
         std::future::ready(Err(DriverError::host("copy disk", UNSUPPORTED)))
     }

@@ -39,6 +39,12 @@ pub struct GuestSpec {
     /// this one is lost.
     #[serde(default)]
     pub leased: bool,
+    /// How much longer than the host's lease a leased instance may run.
+    #[serde(default)]
+    pub lease_extension_ms: u64,
+    /// The digest and size of the index of the backup that fills this placement's own disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_index: Option<(String, u64)>,
     /// The image uses only the metadata service, so no seed is attached.
     #[serde(default)]
     pub metadata_only: bool,

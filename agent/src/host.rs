@@ -50,6 +50,24 @@ pub async fn cancellable<T: Send + 'static>(
     blocking(move || work(&|| cancelled.is_cancelled())).await
 }
 
+/// Creates a file without a name, which disappears when it is closed.
+pub fn unnamed_file(directory: &std::path::Path) -> std::io::Result<std::fs::File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let mut options = std::fs::File::options();
+    options.read(true).write(true).mode(0o600);
+    options.custom_flags(libc::O_TMPFILE).open(directory)
+}
+
+/// Syncs an [`unnamed_file`], and gives it a name that is still free.
+pub fn name_unnamed(file: &std::fs::File, path: &std::path::Path) -> std::io::Result<()> {
+    use rustix::fs::{AtFlags, CWD};
+    file.sync_all()?;
+    let descriptor = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file));
+    rustix::fs::linkat(CWD, descriptor, CWD, path, AtFlags::SYMLINK_FOLLOW)?;
+    path.parent()
+        .map_or(Ok(()), nube_os::durable::sync_directory)
+}
+
 /// Treats a missing file as success.
 pub fn unless_absent(result: std::io::Result<()>) -> std::io::Result<()> {
     match result {

@@ -9,6 +9,7 @@
 mod copies;
 mod fetch;
 pub mod header;
+mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use futures::Stream;
 
 use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
+use crate::volume::Sources;
 
 pub use self::copies::CopyStore;
 
@@ -39,7 +41,7 @@ pub trait BlobSource: Send + Sync + 'static {
 }
 
 /// The reconciler's interface to the cache.
-pub trait Images: Send + Sync + 'static {
+pub trait Images: Sources {
     /// Returns the verified files of an image, and fetches those that are missing.
     fn ensure(&self, image: &ImageSpec) -> impl Future<Output = Result<ImageFiles, Error>> + Send;
 
@@ -144,18 +146,7 @@ impl<S: BlobSource> Cache<S> {
             self.inspect(wanted, &path)?;
             return Ok(path);
         }
-        let lock = {
-            let mut shared = self.shared();
-            // Forget the locks that no task holds or waits for.
-            shared
-                .fetching
-                .retain(|_, lock| Arc::strong_count(lock) > 1);
-            shared
-                .fetching
-                .entry(wanted.sha256.to_owned())
-                .or_default()
-                .clone()
-        };
+        let lock = self.download_lock(wanted.sha256);
         let _turn = lock.lock().await;
         if !self.is_here(wanted) {
             self.shared().inspected.clear();
@@ -163,6 +154,19 @@ impl<S: BlobSource> Cache<S> {
         }
         self.inspect(wanted, &path)?;
         Ok(path)
+    }
+
+    fn download_lock(&self, sha256: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut shared = self.shared();
+        // Forget the locks that no task holds or waits for.
+        shared
+            .fetching
+            .retain(|_, lock| Arc::strong_count(lock) > 1);
+        shared
+            .fetching
+            .entry(sha256.to_owned())
+            .or_default()
+            .clone()
     }
 
     /// Reads a header once for all instances, because the files do not change.

@@ -29,7 +29,7 @@ pub fn main() -> ExitCode {
     }
     // These helpers run without logging and without the umask below.
     match args.command {
-        Command::Fencer { pid } => return fencer::run(pid),
+        Command::Fencer { pid, extension_ms } => return fencer::run(pid, extension_ms),
         Command::Containers => return fork_server::run(),
         Command::Exec { order } => return container::exec_helper::run(order),
         Command::Files { order } => return container::files_helper::run(order),

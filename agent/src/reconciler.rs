@@ -60,6 +60,8 @@ use crate::storage;
 
 /// Upper bound on a sleep, in case a wake-up is missed.
 const IDLE_MS: u64 = 60_000;
+/// The guests of a removed host get as long to shut down as in a stop.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
 
 /// Messages from the session to the reconciler.
 #[derive(Debug)]
@@ -79,6 +81,8 @@ pub enum Event {
     Storage(Arc<storage::Desired>),
     /// The VMs whose boot snapshots to build.
     Warm(Vec<GuestSpec>),
+    /// This host was removed from the cluster, so its instances may run elsewhere.
+    HostRemoved,
     /// From the storage task: an instance has moved here.
     Arrived {
         found: Recovered,
@@ -114,6 +118,7 @@ pub struct Reconciler<D, I> {
     /// Passed on once the driver and the core know it.
     pub storage: watch::Sender<Arc<storage::Desired>>,
     pub warm: watch::Sender<Vec<GuestSpec>>,
+    is_retired: bool,
 }
 
 impl<D: Driver, I: Images> Reconciler<D, I> {
@@ -155,6 +160,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             ended,
             storage: watch::Sender::default(),
             warm: watch::Sender::default(),
+            is_retired: false,
         };
         let paused = reconciler.driver.paused().borrow().clone();
         reconciler.feed(Input::Paused(paused));
@@ -185,6 +191,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                         self.feed(Input::Desired { desired_list, unlisted, fence_epoch });
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
+                    Some(Event::HostRemoved) => self.retire(),
                     Some(Event::Told(ids)) => self.feed(Input::Told(ids)),
                     Some(Event::Storage(desired)) => {
                         self.driver.desire_volumes(&desired.volumes);
@@ -200,6 +207,23 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                 },
                 () = tokio::time::sleep(sleep) => self.feed(Input::Wake),
             }
+        }
+    }
+
+    /// Shuts all guests down and starts no more. Their disks stay, for when the host joins again.
+    fn retire(&mut self) {
+        if std::mem::replace(&mut self.is_retired, true) {
+            return;
+        }
+        tracing::warn!("this host was removed from its cluster, and shuts its guests down");
+        let instances: Vec<InstanceId> = self.core.view().instances.keys().copied().collect();
+        self.feed(Input::Desired {
+            desired_list: Vec::new(),
+            unlisted: None,
+            fence_epoch: u64::MAX,
+        });
+        for instance in instances {
+            tokio::spawn(shut_down(Arc::clone(&self.driver), instance));
         }
     }
 
@@ -307,6 +331,17 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             self.fetches.retain(|_, fetch| !fetch.is_finished());
             self.fetches.insert(instance, handle);
         }
+    }
+}
+
+async fn shut_down(driver: Arc<impl Driver>, instance: InstanceId) {
+    if let Err(error) = driver.power_button(instance).await {
+        tracing::debug!(%instance, %error, "a guest of a removed host gets no power button");
+    }
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
+    match driver.power_cut(instance).await {
+        Ok(()) | Err(DriverError::Absent(_)) => {}
+        Err(error) => tracing::error!(%instance, %error, "a guest of a removed host still runs"),
     }
 }
 

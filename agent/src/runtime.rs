@@ -19,6 +19,7 @@ use crate::host::cgroup::Limits;
 use crate::sandbox::process::{Lock, Process};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
+use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{Disk, User};
 
 /// An instance that the driver has locked.
@@ -123,8 +124,8 @@ pub trait Runtime: Send + Sync {
         record: &Record,
         locked: Locked,
         relock: Relock<'_>,
-        disks: &[Option<Disk>],
-    ) -> Result<(Vec<File>, DiskUse), DriverError>;
+        disks: &[(Option<Disk>, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError>;
 
     /// Gives a running guest the volume, with its current size and limits.
     async fn attach_volume(

@@ -104,8 +104,14 @@ impl Settings {
         let unable = || DriverError::host("start fencer", "this agent has no fencer configured");
         let fence = self.fence.as_ref().ok_or_else(unable)?;
         let deadline = File::open(&fence.deadline).map_err(fault("open deadline"))?;
+        let extension_ms = spec.lease_extension_ms;
+        let mut arguments = fence.arguments.clone();
+        if extension_ms > 0 {
+            arguments.push(format!("--extension-ms={extension_ms}").into());
+        }
         Ok(Some(Fencer {
-            arguments: fence.arguments.clone(),
+            arguments,
+            extension_ms,
             deadline: deadline.into(),
         }))
     }

@@ -44,6 +44,8 @@ pub enum LinkEvent {
     /// A message from the controller.
     Received(controller_message::Message),
     Down,
+    /// The controller refuses the session, because this host was removed from the cluster.
+    Removed,
 }
 
 /// Channels between the hub and the tasks for networks and SSH keys.
@@ -121,7 +123,7 @@ impl HubTask {
             // Update the view first, so that a report triggered by the event is current.
             let mut outputs = self.feed_view_or_tick();
             if let Some((link, event)) = event {
-                outputs.extend(self.link_event(link, event));
+                outputs.extend(self.link_event(link, event).await);
             }
             for output in outputs {
                 self.carry_out(output).await;
@@ -139,7 +141,7 @@ impl HubTask {
         self.hub.handle(now_ms, HubInput::View(&view))
     }
 
-    fn link_event(&mut self, link: LinkId, event: LinkEvent) -> Vec<HubOutput> {
+    async fn link_event(&mut self, link: LinkId, event: LinkEvent) -> Vec<HubOutput> {
         let input = match event {
             LinkEvent::Up(up) => {
                 self.links.insert(link, up);
@@ -148,6 +150,10 @@ impl HubTask {
             LinkEvent::Down => {
                 self.links.remove(&link);
                 HubInput::LinkDown(link)
+            }
+            LinkEvent::Removed => {
+                self.notify_reconciler(Event::HostRemoved).await;
+                return Vec::new();
             }
             LinkEvent::Received(message) => {
                 self.count_acknowledgement(link, &message);

@@ -37,7 +37,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::driver::{DiskId, Driver};
+use crate::driver::Driver;
 use crate::error::DriverError;
 use crate::guest::ImageSpec;
 use crate::image::CopyStore;
@@ -45,6 +45,7 @@ use crate::reconciler::convert;
 use crate::reconciler::report::shorten;
 use crate::sandbox::console::Console;
 use crate::sleep::{Cause, KeepAwake};
+use crate::volume::DiskId;
 
 /// Between two attempts to connect to a guest that still boots: short at first, for a
 /// container answers within a tenth of a second.

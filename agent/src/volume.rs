@@ -3,6 +3,7 @@
 //! ```text
 //!  volumes/HEX.raw      a local volume, or the mount point of a Ceph image (`ceph`)
 //!  volumes/HEX.user     the guest that may have it open; written before it gets it
+//!  volumes/HEX.refill   the refill number for which the local volume's contents were made
 //!  sockets/INSTANCE/    the sockets of a VM's Ceph volumes, which its QEMU sees
 //! ```
 //!
@@ -11,6 +12,7 @@
 //! cannot give it back.
 
 pub mod ceph;
+pub mod changes;
 pub mod packs;
 
 use std::collections::{BTreeMap, HashMap};
@@ -24,11 +26,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use nube_os::durable;
 use nube_proto::v1::{Blob, VolumeContent};
+use nube_types::PlacementEpoch;
 use nube_types::{InstanceId, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::error::DriverError;
+use crate::guest::GuestSpec;
 use crate::guest::{ImageFiles, ImageSpec};
 use crate::host::{lock, unless_absent};
 
@@ -43,6 +47,14 @@ pub trait Sources: Send + Sync + 'static {
         &self,
         sha256: &str,
     ) -> Result<Pin<Box<dyn futures::Stream<Item = Result<Bytes, String>> + Send>>, String>;
+}
+
+/// A disk that can be backed up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskId {
+    /// The root disk that an instance has in this placement, as opposed to a volume.
+    Own(InstanceId, PlacementEpoch),
+    Volume(VolumeId),
 }
 
 /// The validated desired state of a volume; see `DesiredVolume`.
@@ -60,6 +72,10 @@ pub struct VolumeSpec {
     pub iops: u32,
     pub mib_per_s: u32,
     pub destroy: bool,
+    /// The number of the new contents that it must get, in place of any that it has.
+    pub refill: Option<u64>,
+    /// The disk of this host that must become the volume.
+    pub displaced: Option<DiskId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -232,6 +248,19 @@ impl Volumes {
             .collect()
     }
 
+    /// Returns the volume that an instance boots from, or `None` if it has its own disk.
+    pub fn root_of(&self, guest: &GuestSpec) -> Result<Option<Disk>, DriverError> {
+        let Some(id) = guest.root_volume else {
+            return Ok(None);
+        };
+        let root = self
+            .disks_of(guest.instance)?
+            .into_iter()
+            .find(|disk| disk.spec.id == id);
+        root.map(Some)
+            .ok_or_else(|| DriverError::host("open volume", "its root volume is not attached"))
+    }
+
     /// Returns `None` if the volume has no user.
     pub fn disk(&self, spec: &Arc<VolumeSpec>) -> Option<Disk> {
         Some(Disk {
@@ -277,9 +306,28 @@ impl Volumes {
         durable::rename(&self.path(id, "part"), &self.file(id))
     }
 
+    /// Makes a file of [`Self::scratch`] the volume, which must not exist.
+    pub fn keep_scratch(&self, id: VolumeId, file: &File) -> io::Result<()> {
+        crate::host::name_unnamed(file, &self.file(id))
+    }
+
+    /// Returns whether a local volume's file has contents that a refill has to replace.
+    pub fn is_outdated(&self, spec: &VolumeSpec) -> io::Result<bool> {
+        Ok(spec.refill.is_some() && spec.refill != read_json(&self.path(spec.id, "refill"))?)
+    }
+
+    /// Call this after the new contents are in place, and before a guest gets them.
+    pub fn set_refilled(&self, id: VolumeId, refill: u64) -> io::Result<()> {
+        durable::replace(
+            &self.path(id, "refill"),
+            refill.to_string().as_bytes(),
+            0o600,
+        )
+    }
+
     /// Removes a local volume, or what is left of a closed Ceph image.
     pub fn remove_files(&self, id: VolumeId) -> io::Result<()> {
-        for extension in ["part", durable::UNFINISHED, "raw", "user"] {
+        for extension in ["part", durable::UNFINISHED, "raw", "user", "refill"] {
             unless_absent(fs::remove_file(self.path(id, extension)))?;
         }
         durable::sync_directory(&self.directory)
@@ -287,9 +335,7 @@ impl Volumes {
 
     /// An unnamed file on the volumes' file system.
     pub fn scratch(&self) -> io::Result<File> {
-        let mut options = File::options();
-        options.read(true).write(true).mode(0o600);
-        options.custom_flags(libc::O_TMPFILE).open(&self.directory)
+        crate::host::unnamed_file(&self.directory)
     }
 
     /// Fails unless this many bytes can be written, with a margin for the guests.

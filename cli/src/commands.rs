@@ -36,7 +36,7 @@ pub const TOPICS: [(&str, &str); 11] = [
     ),
     ("Scaling", "scaling-group scale launch-template"),
     ("Image", "image snapshot"),
-    ("Storage", "volume backup cd"),
+    ("Storage", "volume backup restore cd"),
     (
         "Network",
         "network subnet gateway nat-gateway route-table security-group prefix-list address expose \
@@ -194,8 +194,9 @@ pub enum Disks {
     /// Back up and restore instances' disks and volumes.
     #[command(subcommand, arg_required_else_help = true)]
     Backup(storage::backup::args::Backup),
+    Restore(storage::restore::Restore),
     Move(compute::move_instance::MoveArgs),
-    /// Follow and cancel moves and backups.
+    /// Follow and cancel moves, backups and restores.
     #[command(subcommand, arg_required_else_help = true)]
     Operation(cluster::operation::OperationCommand),
 }
@@ -404,6 +405,7 @@ async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {
     match command {
         Disks::Volume(verb) => storage::volume::run(app, verb).await,
         Disks::Backup(verb) => storage::backup::run(app, verb).await,
+        Disks::Restore(args) => storage::restore::run(app, args).await,
         Disks::Move(args) => compute::move_instance::run(app, args).await,
         Disks::Operation(verb) => cluster::operation::run(app, verb).await,
     }

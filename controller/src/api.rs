@@ -42,6 +42,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         storage::snapshot: snapshot_service_server::SnapshotServiceServer,
         storage::volume: volume_service_server::VolumeServiceServer,
         storage::backup: backup_service_server::BackupServiceServer,
+        storage::restore: restore_service_server::RestoreServiceServer,
         cluster::operation: operation_service_server::OperationServiceServer,
         identity::ssh_key: ssh_key_service_server::SshKeyServiceServer,
         label: label_service_server::LabelServiceServer,

@@ -38,8 +38,8 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
         id: facts.id,
         name: facts.name.clone(),
         zone: facts.zone.clone(),
-        // A host must clean up its evicted instances first.
-        ready: node.reachable && used.evictions == 0,
+        // A host must first clean up its evicted instances, and hand over its displaced disks.
+        ready: node.reachable && used.evictions == 0 && !node.awaits_inspection,
         drained: node.drained,
         vcpus_total: facts.vcpus,
         vcpu_overcommit_percent: node.vcpu_overcommit_percent(),
@@ -133,6 +133,18 @@ pub fn of_instance(state: &State, instance: &Instance, size: (u32, Mib, Mib)) ->
         ),
         ..request(state, instance.image, size, &instance.needs)
     }
+}
+
+/// Like [`of_instance`], with the isolation that the instance's project demands now.
+pub fn elsewhere(state: &State, instance: &Instance, size: (u32, Mib, Mib)) -> Request {
+    let mut request = of_instance(state, instance, size);
+    if let Some(project) = state.projects.get(&instance.project)
+        && let Some(image) = state.images.get(&instance.image)
+        && let Ok(needed) = project.isolation_of_host(image)
+    {
+        request.isolation = request.isolation.max(isolation(needed));
+    }
+    request
 }
 
 /// Returns the request to place a new instance with this `size`: vCPUs, memory and disk.

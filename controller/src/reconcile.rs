@@ -14,7 +14,9 @@ pub mod moves;
 pub mod node;
 pub mod people;
 pub mod replace;
+pub mod restores;
 pub mod scaling;
+pub mod scrub;
 pub mod webhook;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! with log entries. The others receive it concurrently, and a controller that was down fetches
 //! what it lacks ([`run`]). A blob that is not local yet is proxied from a peer ([`read`]).
 
+pub mod check;
 pub mod gc;
 
 use std::time::Duration;
@@ -14,7 +15,7 @@ use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{FetchFileRequest, KeepFileRequest};
 use nube_state::Blob;
 use nube_state::storage::upload;
-use sha2::{Digest, Sha256};
+use sha2::Digest;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -94,21 +95,6 @@ pub async fn read(
         }
     }
     Err(error)
-}
-
-/// Reads a blob back, and describes how it differs from what was stored. `None` if it is intact.
-pub async fn damage(context: &Context, file: &Blob) -> Result<Option<String>, Status> {
-    let name = hex::encode(file.sha256);
-    let mut data = match read(context, &file.sha256, 0).await {
-        Err(BlobError::Absent(_)) => return Ok(Some(format!("file {name} is missing"))),
-        data => data.map_err(|error| blob_status("file", &error))?,
-    };
-    let mut hasher = Sha256::new();
-    while let Some(part) = data.next().await {
-        hasher.update(part?);
-    }
-    let is_intact = hasher.finalize()[..] == file.sha256;
-    Ok((!is_intact).then(|| format!("file {name} was altered")))
 }
 
 /// Streams a blob from a peer's own store.

@@ -99,6 +99,8 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::billing::close_months(Arc::clone(&context)));
     loops.spawn(reconcile::moves::run(Arc::clone(&context)));
     loops.spawn(reconcile::backups::run(Arc::clone(&context)));
+    loops.spawn(reconcile::restores::run(Arc::clone(&context)));
+    loops.spawn(reconcile::scrub::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
     loops.spawn(reconcile::links::run(Arc::clone(&context)));

@@ -75,3 +75,6 @@ impl HostProblem {
         }
     }
 }
+
+/// The metadata key with which a controller refuses the session of a host that was removed.
+pub const REMOVED_KEY: &str = "nube-host-removed";

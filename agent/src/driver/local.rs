@@ -14,14 +14,16 @@ mod boost;
 mod boot;
 mod copy;
 mod dial;
-mod inventory;
+pub(super) mod inventory;
 mod keys;
 mod measure;
 mod moves;
+mod parts;
 mod peripherals;
 mod prepare;
 mod recover;
 mod remove;
+mod restore;
 pub(super) mod sleep;
 mod start;
 mod variables;
@@ -43,9 +45,9 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::starts::Starts;
-use super::{Counters, DiskId, Driver, KeysInstalled, Recovered};
+use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
-use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
+use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{self, Run};
 use crate::host::tcp_probe::probe;
@@ -61,11 +63,13 @@ use crate::sandbox::console::Console;
 use crate::sandbox::console::port::Port;
 use crate::sandbox::convert::Conversion;
 use crate::sandbox::record::Record;
-use crate::sandbox::watch::{Context, GuestEnded, Live};
+use crate::sandbox::watch::{GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
 use crate::sleep::Cause;
 use crate::sleep::{Sleepers, Status};
 use crate::transfer::Listener;
+use crate::volume::DiskId;
+use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{Sources, VolumeSpec, Volumes};
 
 /// Number of ended runs that may wait for the reconciler. If there are more, the tasks
@@ -201,55 +205,6 @@ impl LocalDriver {
     pub fn guests(&self) -> &Guests {
         &self.host.guests
     }
-
-    /// Locks the instance. Retries if the slot was removed during the wait, because the instance
-    /// may have a new one.
-    async fn slot(&self, instance: InstanceId) -> OwnedMutexGuard<Slot> {
-        let current = || Arc::clone(lock(&self.slots).entry(instance).or_default());
-        loop {
-            let slot = current();
-            let guard = Arc::clone(&slot).lock_owned().await;
-            if Arc::ptr_eq(&slot, &current()) {
-                return guard;
-            }
-        }
-    }
-
-    fn runtime(&self, spec: &GuestSpec) -> &dyn Runtime {
-        match spec.image.disk_format {
-            DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => &self.qemu,
-            DiskFormat::Rootfs => &self.containers,
-        }
-    }
-
-    fn port(&self, instance: InstanceId) -> Arc<Port> {
-        let open = || Arc::new(Port::in_directory(self.host.directory(instance).path()));
-        Arc::clone(lock(&self.ports).entry(instance).or_insert_with(open))
-    }
-
-    fn record(&self, instance: InstanceId) -> Result<Record, DriverError> {
-        self.host
-            .directory(instance)
-            .read()
-            .map_err(|error| DriverError::host("read record", error))?
-            .ok_or(DriverError::Absent(instance))
-    }
-
-    fn context(&self, spec: &GuestSpec) -> Context {
-        let instance = spec.instance;
-        Context {
-            instance,
-            is_vm: sleep::is_vm(spec),
-            directory: self.host.directory(instance).path().to_owned(),
-            port: self.port(instance),
-            cgroups: self.host.cgroups.clone(),
-            paused: self.paused.clone(),
-            resuming: self.resuming.clone(),
-            ended: self.ended.clone(),
-            continues: None,
-            stop: self.stop.clone(),
-        }
-    }
 }
 
 impl Driver for LocalDriver {
@@ -259,6 +214,15 @@ impl Driver for LocalDriver {
 
     async fn recover(&self) -> Result<(Vec<Recovered>, Vec<String>), DriverError> {
         self.recover_all().await
+    }
+
+    async fn fetch_disk(
+        &self,
+        spec: &GuestSpec,
+        files: &ImageFiles,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        self.restore_own_disk(spec, files, sources).await
     }
 
     async fn await_turn(&self, spec: &GuestSpec, files: &ImageFiles) {
@@ -385,8 +349,8 @@ impl Driver for LocalDriver {
 
     async fn copy_raw(
         &self,
-        disks: &[DiskId],
-    ) -> Result<(Vec<std::fs::File>, DiskUse), DriverError> {
+        disks: &[(DiskId, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
         self.copy_for_backup(disks).await
     }
 

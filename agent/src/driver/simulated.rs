@@ -9,11 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use nube_proto::agent::v1::{HeldVolume, Inventory};
 use nube_types::InstanceId;
+use nube_types::VolumeId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
+use super::local::inventory::describe_instance;
 use super::storage::{MoveSpec, Storage};
 use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
@@ -22,6 +25,7 @@ use crate::host::process::Run;
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::{GuestEnded, GuestExit};
 use crate::transfer::Progress;
+use crate::volume::DiskId;
 use crate::volume::{Sources, VolumeSpec};
 
 /// Number of ended runs that may wait for the reconciler.
@@ -35,6 +39,8 @@ pub struct SimulatedDriver {
     boot_id: String,
     next_pid: AtomicU32,
     guests: Mutex<HashMap<InstanceId, Guest>>,
+    /// The size of each local volume, in MiB.
+    volumes: Mutex<BTreeMap<VolumeId, u64>>,
     ended: mpsc::Sender<GuestEnded>,
     ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
 }
@@ -63,6 +69,7 @@ impl SimulatedDriver {
             boot_id: format!("simulated-{:08x}", rand::random::<u32>()),
             next_pid: AtomicU32::new(1),
             guests: Mutex::default(),
+            volumes: Mutex::default(),
             ended,
             ended_taken: Mutex::new(Some(ended_taken)),
         }
@@ -95,7 +102,19 @@ impl SimulatedDriver {
 /// Simulated volumes have no data, and a simulated guest arrives without a connection.
 #[tonic::async_trait]
 impl Storage for SimulatedDriver {
-    async fn sync_volume(&self, _: &Arc<VolumeSpec>, _: &dyn Sources) -> Result<(), DriverError> {
+    async fn sync_volume(
+        &self,
+        spec: &Arc<VolumeSpec>,
+        _: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let mut volumes = lock(&self.volumes);
+        if let Some(DiskId::Volume(old)) = spec.displaced {
+            volumes.remove(&old);
+        }
+        match spec.destroy || spec.is_ceph {
+            true => volumes.remove(&spec.id),
+            false => volumes.insert(spec.id, spec.size_mib),
+        };
         Ok(())
     }
 
@@ -250,6 +269,23 @@ impl Driver for SimulatedDriver {
             .ok_or("it is not on this host")?;
         guest.spec = spec.clone();
         Ok(KeysInstalled::Finally)
+    }
+
+    async fn inventory(&self, in_full: Option<InstanceId>) -> Result<Inventory, DriverError> {
+        let held_instance = |guest: &Guest| {
+            let is_in_full = in_full == Some(guest.spec.instance);
+            describe_instance(guest.spec.clone(), guest.run.is_some(), is_in_full)
+        };
+        let held_volume = |(id, size_mib): (&VolumeId, &u64)| HeldVolume {
+            volume_id: id.to_string(),
+            size_mib: *size_mib,
+            file_system: false,
+        };
+        Ok(Inventory {
+            instances: lock(&self.guests).values().map(held_instance).collect(),
+            volumes: lock(&self.volumes).iter().map(held_volume).collect(),
+            ..Inventory::default()
+        })
     }
 
     /// Simulated guests use nothing.

@@ -332,6 +332,8 @@ pub(super) mod test {
             user_data: b"#!/bin/sh\necho '\0'\n".to_vec(),
             ssh_host_private_key: "-----BEGIN\nabc\n-----END\n".to_owned(),
             leased: false,
+            lease_extension_ms: 0,
+            backup_index: None,
             metadata_only: false,
             cold: false,
             without_token: false,

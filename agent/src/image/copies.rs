@@ -3,14 +3,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 
-use nube_os::durable;
-use rustix::fs::{AtFlags, CWD, FallocateFlags};
+use rustix::fs::FallocateFlags;
 
 use super::{BlobSource, BlobStream, Cache, Error, Images, header};
 use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
+use crate::host;
 use crate::volume::Sources;
 
 /// Storage for copies of disks.
@@ -30,9 +29,7 @@ impl<S: BlobSource> CopyStore for Cache<S> {
     fn scratch(&self, bytes: u64) -> Result<File, Error> {
         // "copy" is no prefix of a digest, so every file counts as used space.
         self.allocate("copy", bytes)?;
-        let mut options = File::options();
-        options.read(true).write(true).mode(0o600);
-        let file = options.custom_flags(libc::O_TMPFILE).open(&self.dir)?;
+        let file = host::unnamed_file(&self.dir)?;
         if bytes > 0 {
             // Fail now if the disk is too full, rather than in a guest's write later.
             rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes)
@@ -52,23 +49,12 @@ impl<S: BlobSource> CopyStore for Cache<S> {
             cause,
         })?;
         file.set_permissions(fs::Permissions::from_mode(0o444))?;
-        file.sync_all()?;
-        let nameless = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let linked = rustix::fs::linkat(
-            CWD,
-            nameless.as_str(),
-            CWD,
-            self.path(sha256),
-            AtFlags::SYMLINK_FOLLOW,
-        );
-        let is_new = match linked {
-            Ok(()) => true,
+        match host::name_unnamed(file, &self.path(sha256)) {
+            Ok(()) => Ok(true),
             // The same content is here already.
-            Err(rustix::io::Errno::EXIST) => false,
-            Err(error) => return Err(io::Error::from(error).into()),
-        };
-        durable::sync_directory(&self.dir)?;
-        Ok(is_new)
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn discard(&self, sha256: &str) {

@@ -329,6 +329,8 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         user_data: Vec::new(),
         ssh_host_private_key: String::new(),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: false,
         cold: false,
         without_token: false,

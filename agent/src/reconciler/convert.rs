@@ -64,7 +64,7 @@ pub fn desired_instance(mut desired: v1::DesiredInstance) -> Result<DesiredInsta
 pub fn guest_of(desired: &mut v1::DesiredInstance) -> Result<GuestSpec, String> {
     let leased = match HostFailurePolicy::try_from(desired.on_host_failure) {
         Ok(HostFailurePolicy::Unspecified | HostFailurePolicy::Keep) => false,
-        Ok(HostFailurePolicy::Replace) => true,
+        Ok(HostFailurePolicy::Replace | HostFailurePolicy::Restore) => true,
         // A newer controller's policy may demand what this agent cannot do.
         Err(_) => return Err("this agent does not know the instance's host failure policy".into()),
     };
@@ -73,12 +73,11 @@ pub fn guest_of(desired: &mut v1::DesiredInstance) -> Result<GuestSpec, String> 
         .spec
         .take()
         .ok_or("the request to run has no spec")?;
-    guest(
-        instance,
-        PlacementEpoch(desired.placement_epoch),
+    Ok(GuestSpec {
         leased,
-        spec,
-    )
+        lease_extension_ms: desired.lease_extension_ms,
+        ..guest(instance, PlacementEpoch(desired.placement_epoch), spec)?
+    })
 }
 
 /// The VM of a boot snapshot. Its name, port and ids are placeholders that no guest ever sees.
@@ -92,7 +91,7 @@ pub fn warm(mut spec: InstanceSpec) -> Result<GuestSpec, String> {
         mac_address: "02:00:00:00:00:00".to_owned(),
         ..port
     });
-    guest(InstanceId(0), PlacementEpoch(0), false, spec)
+    guest(InstanceId(0), PlacementEpoch(0), spec)
 }
 
 fn check_limits(spec: &InstanceSpec) -> Result<(), String> {
@@ -123,7 +122,6 @@ fn check_limits(spec: &InstanceSpec) -> Result<(), String> {
 fn guest(
     instance: InstanceId,
     epoch: PlacementEpoch,
-    leased: bool,
     spec: InstanceSpec,
 ) -> Result<GuestSpec, String> {
     let hostname = Name::new(&spec.hostname).map_err(|e| format!("hostname: {e}"))?;
@@ -165,7 +163,12 @@ fn guest(
         authorized_keys: spec.authorized_keys,
         user_data: spec.user_data.to_vec(),
         ssh_host_private_key: spec.ssh_host_private_key,
-        leased,
+        leased: false,
+        lease_extension_ms: 0,
+        backup_index: spec
+            .backup_index
+            .map(|index| blob("backup", Some(index)))
+            .transpose()?,
         metadata_only,
         cold: spec.cold,
         without_token,

@@ -13,6 +13,7 @@
 mod arrival;
 mod departure;
 mod exchange;
+mod leases;
 mod show;
 mod slot;
 mod slots;
@@ -135,7 +136,7 @@ impl Core {
                 fence_epoch,
             } => self.desired(desired_list, unlisted, fence_epoch),
             Input::Lease(held) => {
-                let before = self.terms.permit(now_ms);
+                let before = self.terms.permit(now_ms, 0);
                 self.terms.granted(held);
                 self.prolong();
                 self.follow_lease(before);
@@ -161,10 +162,11 @@ impl Core {
         }
         // Wake for the earliest timer of an instance, or when the lease ends if that affects any.
         let index = self.slots.index();
-        let deadline_ms = self
-            .terms
-            .ends_at_ms(now_ms)
-            .filter(|_| !index.fenceable.is_empty());
+        let mut ends_ms = index
+            .fenceable
+            .iter()
+            .map(|(extension_ms, _)| self.terms.ends_at_ms(*extension_ms));
+        let deadline_ms = ends_ms.find(|at_ms| *at_ms > now_ms);
         let timer_ms = index.wakes.first().map(|(at_ms, _)| *at_ms);
         let wake_at_ms = timer_ms.into_iter().chain(deadline_ms).min();
         self.outputs.extend(wake_at_ms.map(Output::WakeAt));
@@ -178,7 +180,7 @@ impl Core {
         unlisted: Option<Vec<InstanceId>>,
         fence_epoch: u64,
     ) {
-        let permit = self.terms.permit(self.now_ms);
+        let permit = self.terms.permit(self.now_ms, 0);
         self.listed = true;
         self.terms.listed(fence_epoch);
         let mut affected: BTreeSet<_> = desired_list
@@ -200,6 +202,7 @@ impl Core {
             if slot.machine.take(&desired) {
                 if let Desire::Running(spec) = &desired.desire {
                     slot.leased |= spec.leased;
+                    slot.lease_extension_ms = spec.lease_extension_ms;
                 }
                 slot.desired = Some(desired);
             } else {
@@ -235,7 +238,7 @@ impl Core {
         }
         if let Some(slot) = self.slots.get_mut(&ended.instance) {
             let crashed = matches!(ended.exit, GuestExit::Crashed(_));
-            if crashed && slot.leased && self.terms.is_over(self.now_ms) {
+            if crashed && slot.leased && self.terms.is_over(self.now_ms, slot.lease_extension_ms) {
                 slot.machine.ended_by_fencer(&ended.run);
             } else {
                 slot.machine.ended(&ended.run, ended.exit);
@@ -255,58 +258,8 @@ impl Core {
         self.settle(id);
     }
 
-    /// Plans again for the instances whose timer is due, and for those that an expired lease
-    /// affects.
-    fn wake(&mut self) {
-        let now_ms = self.now_ms;
-        let is_lease_over = self.terms.is_over(now_ms);
-        let index = self.slots.index();
-        let due = index
-            .wakes
-            .iter()
-            .take_while(|(at_ms, _)| *at_ms <= now_ms)
-            .map(|(_, id)| *id);
-        let ids = due
-            .chain(
-                index
-                    .fenceable
-                    .iter()
-                    .copied()
-                    .take_while(|_| is_lease_over),
-            )
-            .collect();
-        self.settle_all(ids);
-    }
-
-    /// Plans again for the leased instances, unless they could start before and still can.
-    fn follow_lease(&mut self, before: LeasePermit) {
-        let after = self.terms.permit(self.now_ms);
-        if before != LeasePermit::Start || after != LeasePermit::Start {
-            let leased = self.slots.index().leased.clone();
-            self.settle_all(leased);
-        }
-    }
-
     fn settle_all(&mut self, ids: BTreeSet<InstanceId>) {
         ids.into_iter().for_each(|id| self.settle(id));
-    }
-
-    /// Extends the fencers' deadline to match the lease, if any guest is leased.
-    fn prolong(&mut self) {
-        let is_expected = self.expected().any(|spec| spec.leased);
-        if (is_expected || !self.slots.index().leased.is_empty())
-            && let Some(deadline_ms) = self.terms.prolong()
-        {
-            self.outputs.push(Output::Prolong { deadline_ms });
-        }
-    }
-
-    /// What an instance may do now.
-    fn permit(&self, slot: &Slot) -> LeasePermit {
-        match slot.leased {
-            true => self.terms.permit(self.now_ms),
-            false => LeasePermit::Start,
-        }
     }
 
     /// Takes steps until nothing is left to do now, then publishes the state.

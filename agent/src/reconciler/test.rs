@@ -197,6 +197,17 @@ impl Driver for Host {
     }
 }
 
+#[tonic::async_trait]
+impl crate::volume::Sources for Host {
+    async fn image(&self, image: &ImageSpec) -> Result<ImageFiles, String> {
+        self.ensure(image).await.map_err(|error| error.to_string())
+    }
+
+    async fn blob(&self, sha256: &str) -> Result<image::BlobStream, String> {
+        Err(format!("this host has no file {sha256}"))
+    }
+}
+
 impl Images for Host {
     async fn ensure(&self, _: &ImageSpec) -> Result<ImageFiles, image::Error> {
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -155,7 +155,13 @@ async fn perform<D: Driver, I: Images>(
             match verb {
                 Verb::Prepare => driver.prepare(spec, &files).await.map_err(text)?,
                 // Wait here, because a fetch holds no permit and a delete can abort it.
-                _ => driver.await_turn(spec, &files).await,
+                _ => {
+                    driver
+                        .fetch_disk(spec, &files, images)
+                        .await
+                        .map_err(text)?;
+                    driver.await_turn(spec, &files).await;
+                }
             }
         }
         Verb::Start => return driver.start(id).await.map(Done::Started).map_err(text),

@@ -41,6 +41,7 @@ mod seccomp;
 mod shim;
 mod speed;
 mod start;
+mod still;
 mod subtree;
 pub mod view;
 mod volume;
@@ -64,6 +65,7 @@ use crate::sandbox::Host;
 use crate::sandbox::process::{Lock, Process, Spawned, reconnect};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
+use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{Disk, User};
 
 /// Memory of the shim and crun, besides the container's own.
@@ -245,25 +247,23 @@ impl Runtime for Containers {
         record: &Record,
         locked: Locked,
         relock: Relock<'_>,
-        disks: &[Option<Disk>],
-    ) -> Result<(Vec<std::fs::File>, DiskUse), DriverError> {
+        disks: &[(Option<Disk>, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
         drop(locked);
-        let local_files = disks.iter().filter_map(|disk| match disk {
-            Some(disk) => (!disk.spec.is_ceph).then(|| disk.file.clone()),
-            None => Some(self.disk_file(&record.spec)),
-        });
+        let mut copies = Vec::new();
+        let mut copied_in_full = Vec::new();
+        for (volume, tracking) in disks {
+            let baseline = tracking.baseline.clone().filter(|_| !tracking.is_audit);
+            let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
+            let copying = self.copying(record, volume.as_ref(), baseline, to);
+            copied_in_full.extend(copying.file_copied_in_full());
+            copies.push(copying);
+        }
         self.host
             .volumes
-            .check_space_for(local_files)
+            .check_space_for(copied_in_full)
             .map_err(fault("copy disk"))?;
-        let mut copies = Vec::new();
-        for disk in disks {
-            let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
-            // Only data volumes have a slot. `copy_still` takes `None` for the root disk.
-            let data_volume = disk.as_ref().filter(|disk| disk.user.slot.is_some());
-            copies.push((data_volume, to));
-        }
-        self.copy_still(record, relock, copies).await
+        self.copy_still(relock, copies).await
     }
 
     async fn attach_volume(

@@ -1,5 +1,6 @@
 //! The runtime for VMs: one QEMU process per instance.
 
+mod backup;
 pub(crate) mod boot_loader;
 pub(crate) mod boot_snapshot;
 pub(crate) mod cd;
@@ -18,6 +19,8 @@ mod migrate;
 pub(crate) mod overlay;
 pub(crate) mod screen;
 mod start;
+#[cfg(test)]
+mod test_process;
 pub(crate) mod tpm;
 pub(crate) mod uefi;
 mod volume;
@@ -49,6 +52,7 @@ use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
 use crate::sandbox::{Host, pause};
+use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{Disk, User};
 
 /// QEMU's own memory: code, device state, thread stacks, and the page cache that is charged to
@@ -320,8 +324,8 @@ impl Runtime for Qemu {
         record: &Record,
         locked: Locked,
         _relock: Relock<'_>,
-        disks: &[Option<Disk>],
-    ) -> Result<(Vec<std::fs::File>, DiskUse), DriverError> {
+        disks: &[(Option<Disk>, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
         self.back_up_raw(record, locked, disks).await
     }
 

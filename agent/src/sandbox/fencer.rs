@@ -34,4 +34,6 @@ pub struct Fencer {
     pub arguments: Vec<OsString>,
     /// Open for reading.
     pub deadline: OwnedFd,
+    /// How long after the deadline the guest may run. `arguments` must have the same value.
+    pub extension_ms: u64,
 }

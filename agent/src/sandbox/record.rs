@@ -149,12 +149,18 @@ impl Directory {
         self.path.join("removing")
     }
 
+    /// Creates the directory unless it exists. Without a record, it may hold only files.
+    pub fn create(&self) -> io::Result<()> {
+        if self.path.exists() {
+            return Ok(());
+        }
+        DirBuilder::new().mode(0o700).create(&self.path)?;
+        self.path.parent().map_or(Ok(()), durable::sync_directory)
+    }
+
     /// Writes the record, making the directory if need be.
     pub fn write(&self, record: &Record) -> io::Result<()> {
-        if !self.path.exists() {
-            DirBuilder::new().mode(0o700).create(&self.path)?;
-            self.path.parent().map_or(Ok(()), durable::sync_directory)?;
-        }
+        self.create()?;
         let mut record = record.clone();
         if self.has_version_1_disk(record.spec.epoch)? {
             record.version = 1;

@@ -147,7 +147,7 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
 /// Fails if the lease has expired by now, because the fencer may have killed the process before it
 /// could report that. It first waits for EOF on `stderr`, which means that both have exited.
 fn check_lease_after_start(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
-    let Err(over) = fencer::check(&File::from(fencer.deadline)) else {
+    let Err(over) = fencer::check(&File::from(fencer.deadline), fencer.extension_ms) else {
         return Ok(());
     };
     io::copy(&mut stderr, &mut io::sink())?;

@@ -84,6 +84,14 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: St
         {
             return;
         }
+        if let Ended::Status(refusal) = &ended
+            && refusal
+                .metadata()
+                .contains_key(nube_proto::host::REMOVED_KEY)
+            && notify_hub(&shared, link, LinkEvent::Removed).await.is_err()
+        {
+            return;
+        }
         failures = if was_open {
             0
         } else {

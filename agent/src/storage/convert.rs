@@ -3,13 +3,16 @@
 
 use std::sync::Arc;
 
+use nube_proto::agent::v1::DisplacedDisk;
 use nube_proto::agent::v1::{DesiredMove, DesiredVolume, VolumeSource, VolumeUser};
 use nube_proto::v1::{Blob, Image, VolumeBackend};
+use nube_types::PlacementEpoch;
 use nube_types::limits::{VOLUME_MIB, VOLUMES_PER_INSTANCE_MAX};
 
 use super::Desired;
 use crate::driver::storage::MoveSpec;
 use crate::reconciler::convert;
+use crate::volume::DiskId;
 use crate::volume::{Source, User, VolumeSpec};
 
 pub fn desired(volumes: Vec<DesiredVolume>, moves: Vec<DesiredMove>) -> Desired {
@@ -49,7 +52,16 @@ fn volume(wire: DesiredVolume) -> Result<Arc<VolumeSpec>, String> {
         iops: wire.iops,
         mib_per_s: wire.mib_per_second,
         destroy: wire.destroy,
+        refill: Some(wire.refill).filter(|refill| *refill != 0 && !wire.filled),
+        displaced: wire.displaced.map(displaced).transpose()?,
     }))
+}
+
+fn displaced(wire: DisplacedDisk) -> Result<DiskId, String> {
+    let own_disk = |instance| DiskId::Own(instance, PlacementEpoch(wire.placement_epoch));
+    id(&wire.id)
+        .map(own_disk)
+        .or_else(|_| id(&wire.id).map(DiskId::Volume))
 }
 
 /// Returns `None` for a container's image without a layer: the volume starts empty.

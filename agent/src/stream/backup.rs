@@ -1,8 +1,6 @@
 //! Copies disks and sends a controller what their last backups lack. A copy is an unnamed file, so
 //! nothing is left if either side goes away.
 
-use std::fs::File;
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,11 +16,13 @@ use tonic::Status;
 use super::disk::{Copies, send_message};
 use super::serial::{finish_stream, until_closed};
 use super::{CHUNK_BYTES, send};
-use crate::driver::{DiskId, Driver};
+use crate::driver::Driver;
 use crate::error::DriverError;
 use crate::host;
 use crate::reconciler::report::shorten;
+use crate::volume::DiskId;
 use crate::volume::packs;
+use crate::volume::packs::plan::Previous;
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -48,48 +48,35 @@ impl Copies {
         finish_stream(up, down).await
     }
 
-    /// Returns the packs of the previous backup that the controller still has intact.
-    async fn reusable(&self, request: &BackupTarget) -> io::Result<Vec<BackupPack>> {
-        let Some(index) = &request.previous_index else {
-            return Ok(Vec::new());
-        };
-        let mut intact = packs::read_index(&*self.copies, index).await?.packs;
-        intact.retain(|pack| {
-            pack.file
-                .as_ref()
-                .is_some_and(|file| request.sound_packs.contains(file))
-        });
-        Ok(intact)
-    }
-
     async fn send_backup<D: Driver>(
         &self,
         driver: &D,
         (project, disks): (Option<ProjectId>, &[(DiskId, BackupTarget)]),
         up: &mpsc::Sender<StreamUp>,
     ) -> Result<(), String> {
-        let mut reusable = Vec::new();
-        for (_, request) in disks {
-            reusable.push(self.reusable(request).await.map_err(text)?);
+        let mut previous_backups = Vec::new();
+        let mut tracked = Vec::new();
+        for (disk, request) in disks {
+            let previous = Previous::read(&*self.copies, request).await;
+            tracked.push((*disk, previous.tracking.clone()));
+            previous_backups.push(previous);
         }
+
         // Copy all disks at one instant, with their UEFI variables and TPM state.
-        let ids: Vec<DiskId> = disks.iter().map(|(disk, _)| *disk).collect();
         let copying = async {
-            let variables = ids
+            let variables = disks
                 .iter()
-                .map(|disk| Ok((driver.uefi_variables(*disk)?, driver.tpm_state(*disk)?)));
+                .map(|(disk, _)| Ok((driver.uefi_variables(*disk)?, driver.tpm_state(*disk)?)));
             let variables: Vec<_> = variables.collect::<Result<_, DriverError>>()?;
-            Ok((variables, driver.copy_raw(&ids).await?))
+            Ok((variables, driver.copy_raw(&tracked).await?))
         };
-        let (variables, (files, disk_use)) = self.in_turn(project, copying).await?;
+        let (variables, (copies, disk_use)) = self.in_turn(project, copying).await?;
         // Describe every backup first.
         let mut planned = Vec::new();
-        for ((file, reusable), (variables, tpm)) in files.into_iter().zip(reusable).zip(variables) {
-            let file: Arc<File> = Arc::new(file);
-            let reader = Arc::clone(&file);
-            let planning =
-                host::cancellable(move |is_over| packs::plan(&reader, reusable, is_over));
-            let mut plan = planning.await.map_err(text)?;
+        for ((copy, previous), (variables, tpm)) in
+            copies.into_iter().zip(previous_backups).zip(variables)
+        {
+            let mut plan = previous.plan(&*self.copies, copy).await.map_err(text)?;
             let index = Bytes::from(plan.index.encode_to_vec());
             let new_packs = plan.index.packs.split_off(plan.first_new);
             let files =
@@ -102,9 +89,11 @@ impl Copies {
                 disk_use: disk_use.into(),
                 uefi_variables: variables.into(),
                 tpm_state: tpm.into(),
+                from_bitmap: plan.is_from_bitmap,
+                contradicts_bitmap: plan.contradicts_bitmap,
             };
             send_message(up, stream_up::Message::Backup(Box::new(backup))).await?;
-            planned.push((file, index, new_packs));
+            planned.push((plan.file, index, new_packs));
         }
         // Then send each one's index and new packs.
         for (file, index, new_packs) in planned {

@@ -17,12 +17,13 @@ use tonic::Status;
 
 use super::serial::{finish_stream, until_closed};
 use super::{CHUNK_BYTES, send};
-use crate::driver::{DiskId, Driver};
+use crate::driver::Driver;
 use crate::error::DriverError;
 use crate::guest::ImageSpec;
 use crate::image::CopyStore;
 use crate::reconciler::report::shorten;
 use crate::runtime::DiskCopy;
+use crate::volume::DiskId;
 
 /// Concurrent copies would only compete for the disk with each other and with guests.
 const COPIES_MAX: usize = 1;

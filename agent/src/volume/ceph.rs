@@ -6,6 +6,7 @@
 //! and blocklists the recorded daemons.
 
 mod rbd;
+pub mod snapshot;
 
 use std::fs::{self, File};
 use std::io;
@@ -147,9 +148,15 @@ impl<'a> Ceph<'a> {
             self.close(id).await?;
         }
         // The image is missing, or has not been filled.
-        let Some((image, true)) = claimed? else {
+        let Some((image, Some(contents))) = claimed? else {
             return Ok(false);
         };
+        if spec
+            .refill
+            .is_some_and(|refill| refill.to_string() != contents)
+        {
+            return Ok(false);
+        }
         let daemon = if let Some(daemon) = running {
             daemon
         } else {
@@ -174,7 +181,10 @@ impl<'a> Ceph<'a> {
 
     /// From here on, no host creates the image again, even if this one never reports it.
     pub async fn set_filled(self, spec: &VolumeSpec) -> io::Result<()> {
-        self.rbd()?.set_filled(spec.id, spec.writer).await
+        let contents = spec.refill.unwrap_or_default().to_string();
+        self.rbd()?
+            .set_filled(spec.id, spec.writer, &contents)
+            .await
     }
 
     /// Opens the image beside its writer, for a VM that is about to move here.

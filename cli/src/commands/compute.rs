@@ -6,6 +6,7 @@ pub(crate) mod clone;
 pub(crate) mod explain;
 pub(crate) mod guest_access;
 pub(crate) mod hardware;
+pub(crate) mod host_failure;
 pub(crate) mod identity;
 pub(crate) mod instance;
 pub(crate) mod instance_type;

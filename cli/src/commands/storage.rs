@@ -2,5 +2,6 @@
 
 pub(crate) mod backup;
 pub(crate) mod image;
+pub(crate) mod restore;
 pub(crate) mod snapshot;
 pub(crate) mod volume;

@@ -14,9 +14,11 @@ use nube_state::compute::instance::{keys, resize};
 use nube_state::compute::{hardware, instance_type};
 use nube_state::network::subnet;
 use nube_state::network::uplink;
+use nube_state::storage::backup::Backup;
 use nube_state::storage::volume;
 use nube_state::{Blob, DesiredState, Eviction, Image, Instance, Snapshot, State};
 use nube_types::hardware::{Hardware, Os};
+use nube_types::limits::LEASE_MS;
 use nube_types::{InstanceId, NodeId};
 
 use super::{cache, storage};
@@ -184,6 +186,9 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
         spec,
         on_host_failure: convert::host_failure(instance.on_host_failure).into(),
         checksum: 0,
+        lease_extension_ms: instance.failover.map_or(0, |failover| {
+            (u64::from(failover.delay_s) * 1000).saturating_sub(LEASE_MS)
+        }),
         sleep: super::sleep::desired(state, secret, instance),
     }
 }
@@ -302,6 +307,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
 
         disk_iops: limits.iops,
+        backup_index: pending_backup(state, instance).map(|backup| convert::blob(&backup.index)),
         disk_mib_per_second: limits.mib_per_s,
         without_nesting: size.is_some_and(|size| size.without_nesting),
         ..devices(state, secret, instance)
@@ -338,6 +344,10 @@ fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec 
     spec
 }
 
+fn pending_backup<'a>(state: &'a State, instance: &Instance) -> Option<&'a Backup> {
+    state.backups.get(&instance.pending_backup()?)
+}
+
 /// Whether the node needs the blob for an instance, a snapshot of one, a volume or a backup.
 pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
     let snapshots = state.snapshots.iter().filter(|snapshot| {
@@ -347,16 +357,18 @@ pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
 
     let incoming = moves::on_node(state, node)
         .filter_map(|(operation, ..)| state.instances.get(&operation.instance()?));
-    let images = state
-        .instances_on(node)
-        .chain(incoming)
-        .flat_map(Instance::images);
+    let instances = Vec::from_iter(state.instances_on(node).chain(incoming));
+    let backups = instances
+        .iter()
+        .filter_map(|instance| pending_backup(state, instance));
+    let images = instances.iter().flat_map(|instance| instance.images());
     let images = images
         .map(|(id, _)| id)
         .chain(snapshots.map(Snapshot::image));
     let images = images.filter_map(|image| state.images.get(&image));
     let is_requested = |blob: &Blob| blob.sha256 == *sha256;
     images.flat_map(Image::blobs).any(is_requested)
+        || backups.flat_map(Backup::blobs).any(is_requested)
         || storage::blobs(state, node).any(is_requested)
         || warm(state)
             .into_iter()

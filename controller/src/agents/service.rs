@@ -54,12 +54,19 @@ fn node_of<T>(request: &Request<T>) -> Result<(NodeId, u64), Status> {
 
 /// Rejects a removed host or a replaced installation.
 pub(super) fn check_current(state: &State, node: NodeId, installation: u64) -> Result<(), Status> {
-    match trust::is_current(state, node, installation) {
-        true => Ok(()),
-        false => Err(Status::permission_denied(
-            "this host was removed or reinstalled; join with a new token (cloudctl node add)",
-        )),
+    if trust::is_current(state, node, installation) {
+        return Ok(());
     }
+    let mut refusal = Status::permission_denied(
+        "this host was removed or reinstalled; join with a new token (cloudctl node add)",
+    );
+    // Unlike another installation's key, a removal cannot be an effect of a lagging view.
+    if state.nodes.get(&node).is_some_and(|host| host.trust.gone) {
+        refusal
+            .metadata_mut()
+            .insert(nube_proto::host::REMOVED_KEY, 1.into());
+    }
+    Err(refusal)
 }
 
 #[tonic::async_trait]

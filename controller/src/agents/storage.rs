@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use nube_proto::agent::v1::DisplacedDisk;
 use nube_proto::agent::v1::{
     DesiredInstance, DesiredMove, DesiredVolume, MoveStep, StorageReport, VolumeSource, VolumeUser,
 };
@@ -66,6 +67,11 @@ fn desired(state: &State, volume: &Volume) -> DesiredVolume {
         iops: volume.iops,
         mib_per_second: volume.mib_per_s,
         destroy: false,
+        refill: volume.refill.unwrap_or_default(),
+        displaced: volume.pending_displacement().map(|from| DisplacedDisk {
+            id: from.disk.to_string(),
+            placement_epoch: from.epoch.0,
+        }),
     }
 }
 
@@ -145,7 +151,7 @@ pub fn moves(
     moves::on_node(state, node).map(desired).collect()
 }
 
-/// The files that the node fills its volumes from, and the indexes that its backups start from.
+/// The files that the node fills its volumes from, and those that its backups start from.
 pub fn blobs(state: &State, node: NodeId) -> impl Iterator<Item = &Blob> {
     let is_here = move |operation: &&Operation| {
         let disk = job::disk(state, operation.project, operation.subject);
@@ -155,7 +161,7 @@ pub fn blobs(state: &State, node: NodeId) -> impl Iterator<Item = &Blob> {
     let earlier = running
         .flat_map(|operation| backup::of_origin(state, operation.project, operation.subject));
     let sources = volume::on_node(state, node).flat_map(Volume::blobs);
-    sources.chain(earlier.map(|backup| &backup.index))
+    sources.chain(earlier.flat_map(backup::Backup::blobs))
 }
 
 /// Validates a report, and keeps the results that would change the state.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub mod image;
+pub mod restore;
 pub mod snapshot;
 pub(crate) mod task;
 pub(crate) mod upload;

@@ -6,6 +6,7 @@
 //! because a log that cannot be written stops the whole cluster.
 
 pub mod bucket;
+mod hasher;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,10 +23,11 @@ use nube_types::limits::{IMAGE_VOLUME_FREE_BYTES_MIN, UPLOADS_MAX, UPLOADS_PER_C
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
-use sha2::{Digest, Sha256};
 
 use crate::config::Bucket;
 use crate::config::Config;
+
+pub use self::hasher::Hasher;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
@@ -248,7 +250,7 @@ impl Blobs {
             volume: self.volume.clone(),
             writer: WriteMultipart::new_with_chunk_size(writer, parts.bytes),
             at_once: parts.at_once,
-            hasher: Sha256::new(),
+            hasher: Hasher::default(),
             sha256,
             size,
             received_bytes: 0,
@@ -341,7 +343,7 @@ pub struct Upload {
     volume: Option<Volume>,
     writer: WriteMultipart,
     at_once: usize,
-    hasher: Sha256,
+    hasher: Hasher,
     sha256: [u8; 32],
     size: u64,
     received_bytes: u64,
@@ -359,7 +361,7 @@ impl Upload {
         if let Some(volume) = &self.volume {
             volume.check(0)?;
         }
-        self.hasher.update(&data);
+        self.hasher.update(data.clone()).await;
         // Bounds the memory of a fast sender.
         self.writer.wait_for_capacity(self.at_once).await?;
         self.writer.put(data);
@@ -368,7 +370,7 @@ impl Upload {
 
     /// Checks size and digest, and only then makes the file visible.
     pub async fn finish(self) -> Result<(), BlobError> {
-        let digest: [u8; 32] = self.hasher.finalize().into();
+        let digest = self.hasher.finish().await;
         let fault = if self.received_bytes != self.size {
             Some(format!(
                 "{} bytes instead of the {} announced",
@@ -397,6 +399,7 @@ impl Upload {
 
 #[cfg(test)]
 mod test {
+use sha2::{Digest, Sha256};
     use super::*;
 
     async fn store(blobs: &Blobs, claim: &[u8], bytes: &'static [u8]) -> Result<(), BlobError> {

@@ -74,18 +74,10 @@ fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static
 
 /// Returns the placement request for what a move carries: an instance, or only volumes.
 fn request(state: &State, load: &Load<'_>) -> Request {
-    let Some(instance) = load.instance else {
-        return placement::request(state, ImageId(0), load.size, &HostNeeds::default());
-    };
-    let mut request = placement::of_instance(state, instance, load.size);
-    let project = state.projects.get(&instance.project);
-    if let Some(Ok(needed)) = project
-        .zip(state.images.get(&instance.image))
-        .map(|(project, image)| project.isolation_of_host(image))
-    {
-        request.isolation = request.isolation.max(placement::isolation(needed));
+    match load.instance {
+        Some(instance) => placement::elsewhere(state, instance, load.size),
+        None => placement::request(state, ImageId(0), load.size, &HostNeeds::default()),
     }
-    request
 }
 
 /// The best of these hosts, by the rules of the instance's launch.

@@ -4,6 +4,7 @@
 use nube_scheduler::{Fleet, Host, Request};
 use nube_state::compute::eviction::{FenceNode, ReplaceInstance};
 use nube_state::network::uplink;
+use nube_state::storage::restore::recovery;
 use nube_state::storage::volume;
 use nube_state::{Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State};
 use nube_types::NodeId;
@@ -22,12 +23,15 @@ fn is_wanted(instance: &Instance) -> bool {
         && instance.desired == DesiredState::Running
 }
 
-/// Fences unreachable hosts that have instances to replace. `begin` gets a host's fence epoch and
+/// Fences unreachable hosts that have instances to replace or restore. `begin` gets a host's fence epoch and
 /// returns the next one once no lease is or can become valid there (see `sessions::lease`).
 pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) -> Vec<Command> {
     let needs_fence = |node: &&Node| {
         let silent = !node.reachable && !node.fenced;
-        silent && state.instances_on(node.facts.id).any(is_wanted)
+        let is_leased = |instance: &Instance| {
+            is_wanted(instance) || recovery::awaited_delay_s(state, instance).is_some()
+        };
+        silent && state.instances_on(node.facts.id).any(is_leased)
     };
     let fence = |node: &Node| {
         let id = node.facts.id;

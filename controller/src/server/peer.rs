@@ -4,6 +4,7 @@
 use futures::{StreamExt, TryStreamExt};
 use nube_consensus::PeerHello;
 use nube_proto::peer::v1::peer_service_server::PeerService;
+use nube_proto::peer::v1::{CheckFileRequest, CheckFileResponse};
 use nube_proto::peer::v1::{
     FetchFileRequest, FileChunk, ForwardRequest, ForwardResponse, GetVersionRequest,
     GetVersionResponse, InstallSnapshotResponse, KeepFileRequest, KeepFileResponse, PeerMessages,
@@ -18,6 +19,7 @@ use crate::context::SharedContext;
 use crate::replica::peer::{directory, forward};
 use crate::replica::propose;
 use crate::replication;
+use crate::replication::check::{self, Speed};
 use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, field, status};
 
@@ -175,6 +177,24 @@ impl PeerService for Service {
         };
         replication::keep(&self.context, &file, Some(member)).await?;
         Ok(Response::new(KeepFileResponse {}))
+    }
+
+    async fn check_file(&self, request: Request<CheckFileRequest>) -> Reply<CheckFileResponse> {
+        self.check_removed(member_of(&request)?)?;
+        let message = request.into_inner();
+        let file = Blob {
+            sha256: field::sha256("sha256", &message.sha256)?,
+            size_bytes: message.size_bytes,
+        };
+        let speed = if message.is_paced {
+            Speed::Paced
+        } else {
+            Speed::Full
+        };
+        match check::repair_own(&self.context, &file, speed).await? {
+            Some(damage) => Err(Status::data_loss(damage)),
+            None => Ok(Response::new(CheckFileResponse {})),
+        }
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Reply<ProposeResponse> {

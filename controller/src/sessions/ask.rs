@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use nube_proto::agent::v1::open_stream::Kind;
+use nube_proto::agent::v1::{Inventory, InventoryTarget};
 use nube_types::{InstanceId, NodeId, ProjectId};
 use tonic::Status;
 
@@ -15,8 +16,21 @@ const ANSWER_BYTES_MAX: usize = 12 << 20;
 
 /// No guest has to respond, so the host gets only `attach::GRACE` to open the stream.
 const GUEST_WAIT: Duration = Duration::ZERO;
+const INVENTORY_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Agents {
+    /// Asks a host for its inventory, with the full record of the disk whose ID is `in_full`.
+    pub async fn inventory(&self, node: NodeId, in_full: String) -> Result<Inventory, Status> {
+        let kind = Kind::Inventory(InventoryTarget { in_full });
+        // No project has this id, so the streams count against no tenant's limit.
+        self.ask(
+            (node, ProjectId(0), InstanceId(0)),
+            kind,
+            INVENTORY_DEADLINE,
+        )
+        .await
+    }
+
     /// Asks a host for the one message that a stream of this kind carries. `project` is the one
     /// whose limit of waiting streams applies, and `deadline` covers the whole exchange.
     pub async fn ask<M: prost::Message + Default>(

@@ -92,11 +92,18 @@ impl Leases {
 
     /// Whether all leases of this host have expired, including those of earlier leaders.
     pub fn is_over(&self, node: NodeId, now_ms: u64) -> bool {
-        let Some((_, ready_ms)) = self.leading else {
-            return false;
+        self.leading
+            .is_some_and(|(term, _)| self.ungranted_ms(node, term, now_ms) >= LEASE_WAIT_MS)
+    }
+
+    /// Returns for how long no leader has granted this host a lease, or 0 unless this member leads in
+    /// `term`.
+    pub fn ungranted_ms(&self, node: NodeId, term: u64, now_ms: u64) -> u64 {
+        let Some((_, ready_ms)) = self.leading.filter(|(leading, _)| *leading == term) else {
+            return 0;
         };
         let granted_ms = self.granted_ms.get(&node).copied().unwrap_or_default();
-        now_ms.saturating_sub(ready_ms.max(granted_ms)) >= LEASE_WAIT_MS
+        now_ms.saturating_sub(ready_ms.max(granted_ms))
     }
 
     /// Stops grants to the host and returns the new fence epoch. Returns `None` while a lease may

@@ -6,6 +6,7 @@ mod instance;
 pub mod invoice;
 mod network;
 mod reason;
+pub mod restore;
 pub mod runway;
 mod scaling_group;
 pub mod site;

@@ -199,3 +199,16 @@ pub fn behavior(message: nube_proto::v1::InstanceBehavior) -> Result<Behavior, S
         delete_on_shutdown: message.delete_on_shutdown,
     })
 }
+
+/// Returns `None` for an unspecified policy.
+pub fn host_failure(number: i32) -> Result<Option<nube_state::HostFailurePolicy>, Status> {
+    use nube_proto::v1::HostFailurePolicy as Given;
+    use nube_state::HostFailurePolicy as Stored;
+    match Given::try_from(number) {
+        Ok(Given::Unspecified) => Ok(None),
+        Ok(Given::Keep) => Ok(Some(Stored::Keep)),
+        Ok(Given::Replace) => Ok(Some(Stored::Replace)),
+        Ok(Given::Restore) => Ok(Some(Stored::Restore)),
+        Err(_) => Err(invalid("on_host_failure", "keep, replace or restore")),
+    }
+}

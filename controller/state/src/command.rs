@@ -97,15 +97,21 @@ use crate::storage::backup::job::Files;
 pub use crate::storage::backup::job::StartBackup;
 pub use crate::storage::backup::schedule::SetBackupSchedule;
 use crate::storage::backup::{self, Origin};
+pub use crate::storage::damage::MarkFiles;
+pub use crate::storage::displaced::InspectNode;
 use crate::storage::image::Blob;
 pub use crate::storage::image::command::RegisterImage;
 use crate::storage::image::{DeleteImageVersions, OfferImage};
+pub use crate::storage::restore::StartRestore;
+pub use crate::storage::restore::place::BeginRestore;
+pub use crate::storage::restore::recovery::{ExpireLease, RecoverNode};
 use crate::storage::snapshot::CreateSnapshot;
 use crate::storage::upload::NoteUpload;
 use crate::storage::volume;
 pub use crate::storage::volume::attach::{AttachVolume, LaunchWithVolumes};
 pub use crate::storage::volume::change::{CreateVolume, UpdateVolume};
 pub use crate::storage::volume::host::ReportStorage;
+use crate::storage::{damage, displaced, restore};
 use crate::storage::{image, snapshot, upload};
 pub use crate::tick::{NodeSeen, Tick};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
@@ -474,4 +480,17 @@ commands! {
     161 since 2 RequestSleep { 0 project: ProjectId, 1 id: InstanceId, 2 c: instance::sleep::Request }
         => instance::sleep::request, After instance::sleep::note;
     162 since 2 ReportSleep(c: instance::sleep::ReportSleep) => instance::sleep::report;
+    163 since 3 StartRestore(c: StartRestore) => restore::start, After restore::note_start;
+    164 since 3 ReportRestoreProgress { 0 id: OperationId, 1 done_bytes: u64, 2 total_bytes: u64 }
+        => restore::progress;
+    /// A new placement, whose disks the host fills from backups.
+    165 since 3 BeginRestore(c: BeginRestore) => restore::place::begin;
+    /// Also removes the node.
+    166 since 3 RecoverNode(c: RecoverNode)
+        => restore::recovery::recover_node, After restore::recovery::note_recover;
+    167 since 3 ExpireLease(c: ExpireLease) => restore::recovery::expire_lease;
+    168 since 3 InspectNode(c: InspectNode) => displaced::inspect;
+    169 since 3 MarkFiles(c: MarkFiles) => damage::mark;
+    170 since 3 AcknowledgeBackup { 0 project: ProjectId, 1 id: BackupId }
+        => backup::acknowledge, After backup::note_acknowledge;
 }

@@ -15,11 +15,12 @@ use nube_types::ssh;
 
 use crate::billing::{budget, invoice, ledger};
 use crate::cluster::join_token::{JoinRole, Joined};
-use crate::compute::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
+use crate::compute::instance::{DesiredState, InstanceState, keys};
 use crate::identity::project::Project;
 use crate::identity::session;
 use crate::network::overlay;
 use crate::state::{Derived, State};
+use crate::storage::restore::recovery;
 use crate::{codec, label, reference};
 
 /// Returns every broken invariant as a sentence that starts with its number.
@@ -175,8 +176,8 @@ fn placement(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("C1: {} is fenced and answers", node.facts.name));
         }
         for instance in state.instances_on(node.facts.id) {
-            let is_replaceable = instance.on_host_failure == HostFailurePolicy::Replace;
-            if is_replaceable && instance.is_metered(state) {
+            let is_off = !instance.keeps_disks() || recovery::is_lost(state, instance);
+            if is_off && instance.is_metered(state) {
                 violations.push(format!("C1: {} is billed on a lost host", instance.id));
             }
         }
@@ -280,7 +281,8 @@ fn usage(state: &State, violations: &mut Vec<String>) {
         .iter()
         .filter(|volume| !volume.is_lost)
         .map(|volume| volume.id.into());
-    let backups = state.backups.iter().map(|backup| backup.id.into());
+    let backups = state.backups.iter().filter(|backup| !backup.is_damaged);
+    let backups = backups.map(|backup| backup.id.into());
     for subject in images.chain(snapshots).chain(volumes).chain(backups) {
         if !crate::billing::usage::newest(state, subject).is_some_and(UsageInterval::is_open) {
             violations.push(format!("D2: {subject} is stored and not metered"));
@@ -338,7 +340,10 @@ fn is_billable(state: &State, subject: Subject) -> bool {
         Subject::Kept(id) => state.projects.get(&id).is_some(),
         Subject::Snapshot(id) => state.snapshots.get(&id).is_some(),
         Subject::Volume(id) => state.volumes.get(&id).is_some_and(|volume| !volume.is_lost),
-        Subject::Backup(id) => state.backups.get(&id).is_some(),
+        Subject::Backup(id) => state
+            .backups
+            .get(&id)
+            .is_some_and(|backup| !backup.is_damaged),
     }
 }
 

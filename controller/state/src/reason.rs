@@ -45,6 +45,7 @@ reasons! {
     PoweredOff = "the guest switched itself off",
     HostDiskFull = "paused because its host's disk is full; it resumes when there is space",
     HostLost = "its host was lost; it waits for room on another",
+    HostLostWithoutBackup = "its host was lost and it has no intact backup, so it waits for the host",
     HostRemoved { host } =
         "its host {host} was removed for ever, and its disk with it; delete it and launch another",
     DiskLost { name } =

@@ -8,6 +8,7 @@ use nube_types::{ImageId, Name, PrincipalId, ProjectId};
 use crate::cluster::version;
 use crate::outcome::{Kind, Refusal};
 use crate::state::State;
+use crate::storage::backup::Backup;
 use crate::tables::USERS_FIRST;
 use crate::{Instance, Volume, label};
 
@@ -94,6 +95,12 @@ impl<'a> From<&'a Volume> for Deleted<'a> {
     }
 }
 
+impl<'a> From<&'a Backup> for Deleted<'a> {
+    fn from(backup: &'a Backup) -> Self {
+        Self::new(Kind::Backup, backup.id.0, backup.project, &backup.name)
+    }
+}
+
 /// Returns whether any record blocks or guards the target.
 pub(crate) fn is_used(state: &State, target: Target) -> bool {
     let mut tables = state.tables();
@@ -151,6 +158,11 @@ fn refusal(
             "is being backed up; run `cloudctl operation wait {id}` or `cloudctl operation \
              cancel {id}` first"
         ),
+        (Kind::Backup, "instances", Some(instance)) => {
+            format!(
+                "is the disk of `{instance}` until that has run; start or delete the instance first"
+            )
+        }
         (Kind::Image, "instances", None) => {
             let count = foreign_count;
             return Refusal::UsedElsewhere { kind, name, count };

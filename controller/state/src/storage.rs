@@ -16,6 +16,8 @@
 //! - The *writer* number of a volume rises with each attachment and each placement of its instance,
 //!   so that a new host can fence the previous one.
 //! - A *remnant* is the cleanup that a host owes for a volume that was deleted or has moved away.
+//! - A *recovery* is a restore of an instance whose host is lost.
+//! - A *displaced* disk is one that was left on a lost host, and may be newer than its backups.
 //!
 //! # Invariants
 //!
@@ -43,9 +45,12 @@
 //! ```
 
 pub mod backup;
+pub mod damage;
+pub mod displaced;
 pub mod image;
 pub mod kept;
 pub mod released;
+pub mod restore;
 pub mod snapshot;
 pub mod upload;
 pub mod volume;

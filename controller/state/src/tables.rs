@@ -56,6 +56,8 @@ use crate::site::webhook::{Delivery, Webhook};
 use crate::state::{Cluster, Derived};
 use crate::storage::backup::Backup;
 use crate::storage::backup::schedule::BackupSchedule;
+use crate::storage::damage::DamagedFile;
+use crate::storage::displaced::Displaced;
 use crate::storage::image::Image;
 use crate::storage::released::Released;
 use crate::storage::snapshot::Snapshot;
@@ -215,6 +217,8 @@ tables! {
     61: launch_templates: LaunchTemplate, watched;
     62: template_versions: TemplateVersion;
     63: aws: AwsSettings;
+    64: displaced: Displaced;
+    65: damaged_files: DamagedFile;
 }
 
 impl State {

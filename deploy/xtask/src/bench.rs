@@ -58,6 +58,8 @@ enum Name {
     Clones,
     /// I/O on local and Ceph volumes, compared with plain QEMU
     Volumes,
+    /// The cost of a small backup, and a restore compared with zstd
+    Backups,
     /// Downtime of a live move, compared with plain QEMU
     Migration,
     /// Throughput between guests on two hosts, encrypted and unencrypted
@@ -92,7 +94,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 23] = [
+const ALL: [Name; 24] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -102,6 +104,7 @@ const ALL: [Name; 23] = [
     Name::Debian,
     Name::Clones,
     Name::Volumes,
+    Name::Backups,
     Name::Migration,
     Name::Network,
     Name::Mutations,
@@ -128,6 +131,7 @@ impl Name {
             Self::Debian => "debian",
             Self::Clones => "clones",
             Self::Volumes => "volumes",
+            Self::Backups => "backups",
             Self::Migration => "migration",
             Self::Network => "network",
             Self::Mutations => "mutations",
@@ -221,6 +225,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Launch,
         Name::Images,
         Name::Volumes,
+        Name::Backups,
         Name::Migration,
         Name::Network,
         Name::Mutations,

@@ -129,6 +129,7 @@ fn hello(number: u32) -> Hello {
         "simulated",
         nube_types::hardware::DRIVER,
         nube_types::hardware::DRIVER_3,
+        nube_types::hardware::RESTORE_DRIVER,
     ];
     Hello {
         node_id: NodeId(number.into()).to_string(),
@@ -204,7 +205,7 @@ impl Host {
                 self.links.insert(link, up);
                 HubInput::LinkUp(link)
             }
-            LinkEvent::Down => {
+            LinkEvent::Down | LinkEvent::Removed => {
                 self.answered.remove(&link);
                 let was_up = self.links.remove(&link).is_some();
                 self.counts

@@ -4,6 +4,7 @@
 //! Results are ratios within one run, against a named baseline or a physical lower bound, measured
 //! in alternation. They depend on the host, so nothing here passes or fails.
 
+mod backups;
 mod bare_qemu;
 mod batch;
 mod billing;
@@ -69,6 +70,7 @@ enum Part {
     Debian,
     Clones,
     Volumes,
+    Backups,
     Migration,
     Sleep,
     Network,
@@ -99,6 +101,7 @@ fn main() -> anyhow::Result<()> {
         Part::Debian => debian::run(args.quick)?,
         Part::Clones => clones::run(args.quick)?,
         Part::Volumes => volumes::run(args.quick)?,
+        Part::Backups => backups::run(args.quick)?,
         Part::Migration => migration::run(args.quick)?,
         Part::Sleep => sleep::run(args.quick)?,
         Part::Network => network::run(args.quick)?,

@@ -15,10 +15,18 @@ pub struct OpenSsh {
 
 impl OpenSsh {
     pub fn configure(cloud: &Cloud) -> anyhow::Result<Self> {
-        let home = cloud.scratch().join("openssh");
+        Self::configure_with(cloud, "openssh", &["ssh-config"])
+    }
+
+    pub fn configure_project(cloud: &Cloud, project: &str) -> anyhow::Result<Self> {
+        Self::configure_with(cloud, project, &["--project", project, "ssh-config"])
+    }
+
+    fn configure_with(cloud: &Cloud, user: &str, command: &[&str]) -> anyhow::Result<Self> {
+        let home = cloud.scratch().join(user);
         fs::create_dir_all(&home)?;
-        fs::write(home.join("config"), cloud.ctl(&["ssh-config"])?)?;
-        let written = cloud.json(&["ssh-config"])?;
+        fs::write(home.join("config"), cloud.ctl(command)?)?;
+        let written = cloud.json(command)?;
         let inventory = written["inventory"].as_str().context("an inventory")?;
         let inventory = inventory.to_owned();
         Ok(Self { home, inventory })
@@ -46,6 +54,11 @@ impl OpenSsh {
 
     fn ssh(&self, host: &str, line: &str) -> anyhow::Result<String> {
         self.output("ssh", &["-F", "config", "-oBatchMode=yes", host, line])
+    }
+
+    /// Logs in with strict checking of the host key.
+    pub fn hostname_of(&self, name: &str) -> anyhow::Result<String> {
+        self.ssh(&format!("{name}.nube"), "hostname")
     }
 
     /// Checks `ssh`, `rsync`, `sftp` and Ansible. The instance must have the label `role=NAME`.

@@ -8,14 +8,15 @@ use nube_proto::v1::DiskUse;
 use nube_types::{InstanceId, PlacementEpoch};
 
 use super::{LocalDriver, locked};
-use crate::driver::DiskId;
 use crate::error::{DriverError, fault};
 use crate::host::{self, copy::copy};
 use crate::runtime::{Allocate, DiskCopy, Locked};
 use crate::sandbox::record::Record;
 use crate::sleep::Cause;
+use crate::volume::DiskId;
 use crate::volume::VolumeSpec;
 use crate::volume::ceph::Export;
+use crate::volume::changes::{RawCopy, Tracking};
 
 const STEP: &str = "copy disk";
 /// A sleeping guest may have writes in its memory.
@@ -60,9 +61,9 @@ impl LocalDriver {
     /// be checked ahead: the size of a Ceph image's data is unknown, and guests write meanwhile.
     pub(super) async fn copy_for_backup(
         &self,
-        ids: &[DiskId],
-    ) -> Result<(Vec<File>, DiskUse), DriverError> {
-        let user = ids.first().and_then(|id| match *id {
+        ids: &[(DiskId, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
+        let user = ids.first().and_then(|(id, _)| match *id {
             DiskId::Own(instance, _) => Some(instance),
             DiskId::Volume(id) => Some(self.host.volumes.desired(id)?.user.as_ref()?.instance),
         });
@@ -82,18 +83,21 @@ impl LocalDriver {
     }
 
     /// Copies the disks of one instance, or a single volume that is attached to none.
-    async fn copy_together(&self, ids: &[DiskId]) -> Result<(Vec<File>, DiskUse), DriverError> {
+    pub(super) async fn copy_together(
+        &self,
+        ids: &[(DiskId, Tracking)],
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
         // In `disks`, `None` is the instance's own disk. In `users`, it is a detached volume's
         // user.
         let mut disks = Vec::new();
         let mut users = BTreeSet::new();
         let mut volume_locks = Vec::new();
         // A volume is in one backup at a time, so the order of these locks does not matter.
-        for id in ids {
+        for (id, tracking) in ids {
             let id = match *id {
                 DiskId::Own(instance, epoch) => {
                     users.insert(Some((instance, epoch)));
-                    disks.push(None);
+                    disks.push((None, tracking.clone()));
                     continue;
                 }
                 DiskId::Volume(id) => id,
@@ -104,7 +108,7 @@ impl LocalDriver {
                 Some(disk) => {
                     let instance = disk.user.instance;
                     users.insert(Some((instance, self.record(instance)?.spec.epoch)));
-                    disks.push(Some(disk));
+                    disks.push((Some(disk), tracking.clone()));
                 }
                 None if ids.len() == 1 => return self.copy_detached(&spec).await,
                 None => drop(users.insert(None)),
@@ -123,7 +127,10 @@ impl LocalDriver {
     }
 
     /// Copies a volume that no guest writes to.
-    async fn copy_detached(&self, spec: &VolumeSpec) -> Result<(Vec<File>, DiskUse), DriverError> {
+    async fn copy_detached(
+        &self,
+        spec: &VolumeSpec,
+    ) -> Result<(Vec<RawCopy>, DiskUse), DriverError> {
         let volumes = &self.host.volumes;
         let id = spec.id;
         if spec.is_ceph {
@@ -140,7 +147,7 @@ impl LocalDriver {
         let target = volumes.scratch().map_err(fault(STEP))?;
         let copying = host::cancellable(move |is_over| {
             copy(&File::open(path)?, &target, is_over)?;
-            Ok((vec![target], DiskUse::Off))
+            Ok((vec![RawCopy::whole(target)], DiskUse::Off))
         });
         copying.await.map_err(fault(STEP))
     }

@@ -15,7 +15,11 @@ use crate::sandbox::record;
 const STEP: &str = "list disks";
 
 /// Describes an instance as it is outside a rescue. Only `is_in_full` adds keys and user-data.
-fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
+pub(in crate::driver) fn describe_instance(
+    mut spec: GuestSpec,
+    running: bool,
+    is_in_full: bool,
+) -> HeldInstance {
     if let Some(original) = spec.media.and_then(|media| media.rescue) {
         spec.hardware = original.hardware;
         spec.user_data = original.user_data;
@@ -43,6 +47,10 @@ fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -> He
         mac_address: spec.port.mac.to_vec().into(),
         hardware: Some(spec.hardware.into()),
         has_root_volume: spec.root_volume.is_some(),
+        root_volume_id: spec
+            .root_volume
+            .map(|id| id.to_string())
+            .unwrap_or_default(),
         authorized_keys,
         user_data: user_data.into(),
     }

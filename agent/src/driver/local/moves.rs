@@ -195,6 +195,7 @@ impl LocalDriver {
             .image(&spec.image)
             .await
             .map_err(|error| DriverError::host(STEP, error))?;
+        self.restore_own_disk(spec, &files, sources).await?;
         self.prepare_guest(spec, &files, true).await?;
         nube_failpoint::reach("move-prepared");
         Ok(())

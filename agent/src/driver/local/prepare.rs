@@ -9,6 +9,8 @@ use super::{LocalDriver, Slot};
 use crate::error::DriverError;
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::{lock, uid, unless_absent};
+use crate::runtime::qemu::tpm;
+use crate::sandbox::record::Directory;
 use crate::sandbox::record::Record;
 
 impl LocalDriver {
@@ -27,6 +29,13 @@ impl LocalDriver {
         let before = directory
             .read()
             .map_err(|error| DriverError::host("read record", error))?;
+        // An empty disk must never take the place of a restored one.
+        if spec.backup_index.is_some() && !self.runtime(spec).disk_file(spec).exists() {
+            return Err(DriverError::host(
+                "prepare",
+                "its disk has not been restored yet",
+            ));
+        }
         let mut record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
         record.is_incoming = is_incoming;
         if before.is_none() {
@@ -38,6 +47,10 @@ impl LocalDriver {
             if before.spec.epoch != spec.epoch && !spec.uefi_variables.is_empty() {
                 unless_absent(std::fs::remove_file(directory.uefi_variables()))
                     .map_err(|error| DriverError::host("remove UEFI variables", error))?;
+            }
+            if before.spec.epoch != spec.epoch {
+                restore_tpm(&directory, spec)
+                    .map_err(|error| DriverError::host("restore TPM", error))?;
             }
             // Only the old record names the old port, so remove the port first.
             if before.spec.port != spec.port {
@@ -128,5 +141,15 @@ impl LocalDriver {
         runtime.create_port(spec).await?;
         slot.provisioned = Some(record.clone());
         Ok(())
+    }
+}
+
+/// Gives the TPM the state that was saved with the disk's backup, which the disk's keys may need.
+fn restore_tpm(directory: &Directory, spec: &GuestSpec) -> std::io::Result<()> {
+    match &spec.tpm {
+        Some(saved) if spec.backup_index.is_some() && !saved.state.is_empty() => {
+            tpm::write(directory, &saved.state)
+        }
+        _ => Ok(()),
     }
 }

@@ -140,6 +140,8 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         user_data: Vec::new(),
         ssh_host_private_key: "-----BEGIN OPENSSH PRIVATE KEY-----\n".to_owned(),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: false,
         cold: false,
         without_token: false,

@@ -4,10 +4,10 @@
 use nube_types::{InstanceId, VolumeId};
 
 use super::LocalDriver;
-use crate::driver::DiskId;
 use crate::error::{DriverError, fault};
 use crate::runtime::qemu::{tpm, uefi};
 use crate::sandbox::record::Directory;
+use crate::volume::DiskId;
 use crate::volume::Facts;
 
 /// This limits the rate of reports: each change is a log entry, and a guest could make many.

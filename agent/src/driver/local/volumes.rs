@@ -55,8 +55,10 @@ impl LocalDriver {
             .iter()
             .chain(&spec.user)
         {
-            if !Saved::read(&self.host.directory(user.instance)).is_ok_and(|saved| saved.has(spec))
-            {
+            let is_unchanged =
+                Saved::read(&self.host.directory(user.instance)).is_ok_and(|saved| saved.has(spec));
+            // A refill comes with a new placement, which ends the sleep.
+            if !is_unchanged && spec.refill.is_none() {
                 awake.push(self.sleepers.hold(user.instance, CHANGE).await?);
             }
         }
@@ -159,6 +161,9 @@ impl LocalDriver {
         let volumes = &self.host.volumes;
         let ceph = self.host.ceph();
         let id = spec.id;
+        if let Some(disk) = spec.displaced {
+            self.keep_displaced(id, disk).await?;
+        }
         let holder = volumes.holder(id).map_err(fault(STEP))?;
         if let Some(holder) = holder
             .as_ref()
@@ -185,6 +190,10 @@ impl LocalDriver {
                     "its data is missing; restore a backup",
                 ));
             }
+            if spec.refill.is_some() && holder.as_ref() == Some(user) {
+                self.await_off(user.instance).await;
+                self.await_write_back(id).await.map_err(fault(STEP))?;
+            }
             self.create_volume(spec, sources).await?;
             self.open_volume(spec, user).await.map_err(fault(STEP))?;
         }
@@ -195,10 +204,13 @@ impl LocalDriver {
     }
 
     /// Opens a Ceph image, or lengthens a local file to the desired size. Returns false if the
-    /// volume has no contents yet. A file system grows later, because that may need its guest.
+    /// volume lacks its contents. A file system grows later, because that may need its guest.
     pub(super) async fn open_volume(&self, spec: &VolumeSpec, user: &User) -> io::Result<bool> {
         if spec.is_ceph {
             return self.host.ceph().open(spec, export(spec, user)).await;
+        }
+        if self.host.volumes.is_outdated(spec)? {
+            return Ok(false);
         }
         let file = match File::options()
             .write(true)
@@ -238,7 +250,10 @@ impl LocalDriver {
         let kept = if spec.is_ceph {
             ceph.set_filled(spec).await
         } else {
-            volumes.keep(spec.id)
+            volumes.keep(spec.id).and_then(|()| {
+                spec.refill
+                    .map_or(Ok(()), |refill| volumes.set_refilled(spec.id, refill))
+            })
         };
         kept.map_err(fault(STEP))
     }

@@ -45,6 +45,8 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         user_data: b"#!/bin/sh\n".to_vec(),
         ssh_host_private_key: "-----BEGIN OPENSSH PRIVATE KEY-----\nabc\n-----END\n".to_owned(),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: true,
         cold: false,
         without_token: false,

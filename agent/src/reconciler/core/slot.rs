@@ -14,6 +14,8 @@ pub struct Slot {
     pub durable: Option<Record>,
     /// It may run only under a lease. Stays set for the whole run.
     pub leased: bool,
+    /// See [`GuestSpec::lease_extension_ms`].
+    pub lease_extension_ms: u64,
     /// Pinned even without a desired state, because a stopped guest's overlay needs it.
     pub image: Option<ImageSpec>,
     pub wake_at_ms: Option<u64>,
@@ -57,6 +59,7 @@ impl Slot {
             desired: None,
             durable: None,
             leased: false,
+            lease_extension_ms: 0,
             image: None,
             wake_at_ms: None,
             fetch: None,
@@ -78,6 +81,7 @@ impl Slot {
             machine,
             durable,
             leased: spec.as_ref().is_some_and(|spec| spec.leased),
+            lease_extension_ms: spec.as_ref().map_or(0, |spec| spec.lease_extension_ms),
             image: spec.map(|spec| spec.image),
             ..Self::new(id)
         }

@@ -21,14 +21,21 @@ pub struct Slots {
 pub struct Index {
     pub wakes: BTreeSet<(u64, InstanceId)>,
     pub leased: BTreeSet<InstanceId>,
-    /// The instances that an expired lease affects.
-    pub fenceable: BTreeSet<InstanceId>,
+    /// The instances that an expired lease affects, ordered by their lease extensions.
+    pub fenceable: BTreeSet<(u64, InstanceId)>,
     /// The instances without a desired state.
     pub unlisted: BTreeSet<InstanceId>,
     /// How often each image file is needed.
     pub files: BTreeMap<String, u32>,
-    /// Each instance's wake time and files.
-    entries: BTreeMap<InstanceId, (Option<u64>, Vec<String>)>,
+    entries: BTreeMap<InstanceId, Entry>,
+}
+
+/// The keys under which an instance is indexed.
+#[derive(Debug, Default)]
+struct Entry {
+    wake_at_ms: Option<u64>,
+    lease_extension_ms: u64,
+    files: Vec<String>,
 }
 
 impl Deref for Slots {
@@ -73,7 +80,6 @@ impl Index {
     fn update(&mut self, id: InstanceId, slot: Option<&Slot>) {
         for (set, is_in) in [
             (&mut self.leased, slot.is_some_and(|slot| slot.leased)),
-            (&mut self.fenceable, slot.is_some_and(Slot::may_be_fenced)),
             (
                 &mut self.unlisted,
                 slot.is_some_and(|slot| slot.desired.is_none()),
@@ -84,10 +90,13 @@ impl Index {
                 false => set.remove(&id),
             };
         }
-        // Take out its previous wake time and files.
-        let (wake, files) = self.entries.remove(&id).unwrap_or_default();
-        wake.map(|at_ms| self.wakes.remove(&(at_ms, id)));
-        for file in files {
+        // Take out its previous keys.
+        let previous = self.entries.remove(&id).unwrap_or_default();
+        previous
+            .wake_at_ms
+            .map(|at_ms| self.wakes.remove(&(at_ms, id)));
+        self.fenceable.remove(&(previous.lease_extension_ms, id));
+        for file in previous.files {
             let other_uses = self.files.remove(&file).filter(|count| *count > 1);
             self.files.extend(other_uses.map(|count| (file, count - 1)));
         }
@@ -109,6 +118,17 @@ impl Index {
             *self.files.entry(file.clone()).or_default() += 1;
         }
         self.wakes.extend(slot.wake_at_ms.zip(Some(id)));
-        self.entries.insert(id, (slot.wake_at_ms, files));
+        self.fenceable.extend(
+            slot.may_be_fenced()
+                .then_some((slot.lease_extension_ms, id)),
+        );
+        self.entries.insert(
+            id,
+            Entry {
+                wake_at_ms: slot.wake_at_ms,
+                lease_extension_ms: slot.lease_extension_ms,
+                files,
+            },
+        );
     }
 }

@@ -11,6 +11,9 @@ pub struct Terms {
     lease: Option<Held>,
     /// When leased guests are killed, by the agent and by their fencers.
     deadline_ms: u64,
+    /// The last deadline that the fencers got. A fence does not cut it short, because the leader
+    /// waits for a guest's extension whether or not it has fenced the host.
+    extended_from_ms: u64,
 }
 
 impl Terms {
@@ -18,6 +21,7 @@ impl Terms {
     pub fn with_deadline(deadline_ms: u64) -> Self {
         Self {
             deadline_ms,
+            extended_from_ms: deadline_ms,
             ..Self::default()
         }
     }
@@ -48,31 +52,34 @@ impl Terms {
             return None;
         }
         self.deadline_ms = deadline_ms;
+        self.extended_from_ms = deadline_ms;
         Some(deadline_ms)
     }
 
     /// A start needs a valid lease. To keep running, the fencers' deadline is enough.
-    pub fn permit(&self, now_ms: u64) -> LeasePermit {
+    pub fn permit(&self, now_ms: u64, extension_ms: u64) -> LeasePermit {
         let may_run = |held: Held| {
             self.fence_epoch
                 .is_some_and(|fence_epoch| held.may_run(fence_epoch, now_ms))
         };
         if self.lease.is_some_and(may_run) {
             LeasePermit::Start
-        } else if self.is_over(now_ms) {
+        } else if self.is_over(now_ms, extension_ms) {
             LeasePermit::Stop
         } else {
             LeasePermit::RunOn
         }
     }
 
-    /// Whether leased guests must have ended.
-    pub fn is_over(&self, now_ms: u64) -> bool {
-        now_ms >= self.deadline_ms
+    /// Returns whether the leased guests with this extension must have ended.
+    pub fn is_over(&self, now_ms: u64, extension_ms: u64) -> bool {
+        now_ms >= self.ends_at_ms(extension_ms)
     }
 
-    /// The deadline, if it is still ahead.
-    pub fn ends_at_ms(&self, now_ms: u64) -> Option<u64> {
-        (!self.is_over(now_ms)).then_some(self.deadline_ms)
+    pub fn ends_at_ms(&self, extension_ms: u64) -> u64 {
+        match extension_ms == 0 || self.extended_from_ms == 0 {
+            true => self.deadline_ms,
+            false => self.extended_from_ms.saturating_add(extension_ms),
+        }
     }
 }

@@ -52,6 +52,8 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         user_data: vec![],
         ssh_host_private_key: String::new(),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: false,
         cold: false,
         without_token: false,

@@ -244,6 +244,8 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         user_data: Vec::new(),
         ssh_host_private_key: String::new(),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: false,
         cold: false,
         without_token: false,

@@ -28,9 +28,11 @@ use crate::error::DriverError;
 use crate::guest::{DiskFormat, ImageFiles};
 use crate::host::{self, settled, uid};
 use crate::runtime::{Allocate, DiskCopy, Locked};
+use crate::sandbox::process::Lock;
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
 use crate::volume::Disk;
+use crate::volume::Volumes;
 
 /// How the names of jobs and their targets begin. QEMU's other parts have other names.
 const NAME: &str = "copy";
@@ -38,10 +40,10 @@ const NAME: &str = "copy";
 const FD_SET_FIRST: usize = 64;
 const JOBS_MAX: usize = 1 + nube_types::limits::VOLUMES_PER_INSTANCE_MAX as usize;
 /// Time between two checks whether the job has finished.
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(20);
 /// How often to check whether a cancelled job has ended. It finishes its current
 /// requests first.
-const CLEAR_POLLS_MAX: u32 = 200;
+const CLEAR_POLLS_MAX: u32 = 500;
 /// Assumed worst-case compression ratio of an image's file.
 const COMPRESSION: u64 = 4;
 /// A guest agent starts some time after SSH. In a VM younger than this it may still come, and a
@@ -51,7 +53,7 @@ const AGENT_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The unit of a file's `st_blocks`.
 pub(super) const STAT_BLOCK_BYTES: u64 = 512;
 
-fn fault(error: impl std::fmt::Display) -> DriverError {
+pub(super) fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("copy disk", error)
 }
 
@@ -68,21 +70,38 @@ fn fd_sets(number: usize) -> [usize; 2] {
     [0, 1].map(|offset| FD_SET_FIRST + 2 * number + offset)
 }
 
+/// What a job copies.
+pub(super) enum Scope {
+    Whole,
+    /// Only the guest's own changes, into a target of this many MiB above the image's disk.
+    Layer(u64),
+    /// Only what the dirty bitmap of this name lists.
+    Dirty(String),
+}
+
 /// One backup job.
-struct Job<'a> {
-    /// The volume to copy, or else the VM's own disk.
-    source: Option<&'a Disk>,
+pub(super) struct Job<'a> {
+    /// The block node to copy.
+    pub node: String,
     /// A qcow2 file that is at most as large as the source.
-    target: &'a File,
+    pub target: &'a File,
     /// See [`overlay::write_for_raw`].
-    raw: Option<&'a File>,
-    /// Copy only the guest's own changes, into a target of this size above the image's disk.
-    layer_mib: Option<u64>,
+    pub raw: Option<&'a File>,
+    pub scope: Scope,
+    /// Further actions of the transaction, which take effect at the instant of the copy.
+    pub actions: Vec<Value>,
+}
+
+/// Returns the block node of a volume, or with `None` of the VM's own disk.
+pub(super) fn node_name(disk: Option<&Disk>) -> String {
+    disk.map_or("root".to_owned(), |disk| {
+        volume::node_name(disk.spec.id, &disk.user)
+    })
 }
 
 impl Qemu {
-    /// Copies the VM's own disk into a new qcow2 file: all of it, or with `as_layer` only its
-    /// changes.
+    /// Copies the VM's root disk into a new qcow2 file: all of it, or with `as_layer` only the changes
+    /// in its own disk.
     pub(super) async fn back_up(
         &self,
         record: &Record,
@@ -90,11 +109,16 @@ impl Qemu {
         space: Allocate<'_>,
         as_layer: bool,
     ) -> Result<DiskCopy, DriverError> {
-        let overlay = self
-            .host
-            .directory(record.spec.instance)
-            .overlay(record.spec.epoch);
-        let bytes = expected_bytes(record, &overlay, as_layer).map_err(fault)?;
+        let root = self.host.volumes.root_of(&record.spec)?;
+        if as_layer && root.is_some() {
+            return Err(fault("a root volume has no layer"));
+        }
+        let mib = root
+            .as_ref()
+            .map_or(record.spec.disk_mib, |root| root.spec.size_mib);
+        let bytes = self
+            .expected_bytes(record, root.as_ref(), as_layer)
+            .map_err(fault)?;
         let mut file = space(bytes).map_err(fault)?;
         match record.layer.clone().filter(|_| as_layer) {
             // The new layer takes the place of the old one, so that images never have two.
@@ -104,66 +128,30 @@ impl Qemu {
                     .await
                     .map_err(fault)?;
             }
-            None => overlay::write_empty(&mut file, record.spec.disk_mib).map_err(fault)?,
+            None => overlay::write_empty(&mut file, mib).map_err(fault)?,
         }
         let job = Job {
-            source: None,
+            node: node_name(root.as_ref()),
             target: &file,
             raw: None,
-            layer_mib: as_layer.then_some(record.spec.disk_mib),
+            scope: if as_layer {
+                Scope::Layer(mib)
+            } else {
+                Scope::Whole
+            },
+            actions: Vec::new(),
         };
-        let disk_use = self.run_on(record, locked, &[job]).await?;
+        let disk_use = match self.running_vm(record, locked).await? {
+            Vm::Running(control, guest) => copy(&control, &[job], guest).await?,
+            Vm::Stopped(_lock) => self.copy_stopped(record, root.as_ref(), job).await?,
+        };
         nube_failpoint::reach("disk-copied");
         Ok(DiskCopy {
             file: settled::for_reading(file).await.map_err(fault)?,
             format: DiskFormat::Qcow2,
-            virtual_size_bytes: record.spec.disk_mib << 20,
+            virtual_size_bytes: mib << 20,
             disk_use,
         })
-    }
-
-    /// Copies these disks into raw files, all at one instant if the VM runs. `None` is its own
-    /// disk.
-    pub(super) async fn back_up_raw(
-        &self,
-        record: &Record,
-        locked: Locked,
-        disks: &[Option<Disk>],
-    ) -> Result<(Vec<File>, DiskUse), DriverError> {
-        let overlay = self
-            .host
-            .directory(record.spec.instance)
-            .overlay(record.spec.epoch);
-        let bytes = disks.iter().map(|disk| match disk {
-            None => expected_bytes(record, &overlay, false),
-            // How much of a Ceph image is used is not known.
-            Some(disk) if disk.spec.is_ceph => Ok(0),
-            Some(disk) => Ok(disk.file.metadata()?.blocks() * STAT_BLOCK_BYTES),
-        });
-        let volumes = &self.host.volumes;
-        let bytes = bytes.sum::<io::Result<u64>>();
-        volumes.check_space(bytes.map_err(fault)?).map_err(fault)?;
-        let mut targets = Vec::new();
-        for disk in disks {
-            let mib = disk.as_ref().map(|disk| disk.spec.size_mib);
-            let mib = mib.unwrap_or(record.spec.disk_mib);
-            let raw = volumes.scratch().map_err(fault)?;
-            raw.set_len(mib << 20).map_err(fault)?;
-            targets.push((self.tables_for(mib)?, raw));
-        }
-        let jobs = disks.iter().zip(&targets).map(|(disk, (target, raw))| Job {
-            source: disk.as_ref(),
-            target,
-            raw: Some(raw),
-            layer_mib: None,
-        });
-        let jobs = Vec::from_iter(jobs);
-        let disk_use = self.run_on(record, locked, &jobs).await?;
-        let mut files = Vec::new();
-        for (_, raw) in targets {
-            files.push(settled::for_reading(raw).await.map_err(fault)?);
-        }
-        Ok((files, disk_use))
     }
 
     /// Writes an image's disk to a raw file of this size that reads as zeros.
@@ -184,66 +172,95 @@ impl Qemu {
         let uid = uid::of_snapshot_builder(self.host.config.uid_base);
         let copier = Copier::open(&self.host, uid, disks).await?;
         let job = Job {
-            source: None,
-            target: &self.tables_for(mib)?,
+            node: node_name(None),
+            target: &tables_for(&self.host.volumes, mib)?,
             raw: Some(raw),
-            layer_mib: None,
+            scope: Scope::Whole,
+            actions: Vec::new(),
         };
         copy(&copier.control, &[job], None).await.map(drop)
     }
 
-    /// Creates the qcow2 file that holds only the tables for a raw target.
-    fn tables_for(&self, mib: u64) -> Result<File, DriverError> {
-        let mut tables = self.host.volumes.scratch().map_err(fault)?;
-        overlay::write_for_raw(&mut tables, mib).map_err(fault)?;
-        Ok(tables)
-    }
-
-    /// Runs the jobs in the VM, or in a copier if the VM is stopped.
-    async fn run_on(
+    /// Connects to the VM and its guest agent, if it runs.
+    pub(super) async fn running_vm(
         &self,
         record: &Record,
         locked: Locked,
-        jobs: &[Job<'_>],
-    ) -> Result<DiskUse, DriverError> {
+    ) -> Result<Vm, DriverError> {
+        let Some(live) = &locked.live else {
+            return Ok(Vm::Stopped(locked.lock));
+        };
         let instance = record.spec.instance;
-        if let Some(live) = &locked.live {
-            let control = live.control().await.map_err(fault)?;
-            let wait = AGENT_START_MAX
-                .saturating_sub(live.run.age())
-                .min(AGENT_WAIT_MAX);
-            // The guest may be stopped or removed meanwhile: that ends the job.
-            let agent = self.guest_agent(instance, locked, wait).await.ok();
-            let mark = freeze::mark_of(self.host.directory(instance).path());
-            return copy(&control, jobs, agent.map(|agent| (agent, mark))).await;
-        }
-        // It stays locked, so that it starts only when its disk is free again.
-        for job in jobs {
-            let copier = if let Some(disk) = job.source {
-                let mut disks = Disks::default();
-                disks.volumes = disks.inherited.volumes(std::slice::from_ref(disk), None)?;
-                disks.sockets = self.sockets(instance)?;
-                Copier::open(&self.host, record.uid, disks).await?
-            } else {
-                Copier::of_own_disk(&self.host, record).await?
-            };
-            copy(&copier.control, std::slice::from_ref(job), None).await?;
-        }
+        let control = live.control().await.map_err(fault)?;
+        let wait = AGENT_START_MAX
+            .saturating_sub(live.run.age())
+            .min(AGENT_WAIT_MAX);
+        let agent = self.guest_agent(instance, locked, wait).await.ok();
+        let mark = freeze::mark_of(self.host.directory(instance).path());
+        Ok(Vm::Running(control, agent.map(|agent| (agent, mark))))
+    }
+
+    /// Runs a job in a copier that has opened this volume, or with `None` the VM's own disk.
+    pub(super) async fn copy_stopped(
+        &self,
+        record: &Record,
+        disk: Option<&Disk>,
+        job: Job<'_>,
+    ) -> Result<DiskUse, DriverError> {
+        let copier = if let Some(disk) = disk {
+            let mut disks = Disks::default();
+            disks.volumes = disks.inherited.volumes(std::slice::from_ref(disk), None)?;
+            disks.sockets = self.sockets(record.spec.instance)?;
+            Copier::open(&self.host, record.uid, disks).await?
+        } else {
+            Copier::of_own_disk(&self.host, record).await?
+        };
+        copy(&copier.control, &[job], None).await?;
         Ok(DiskUse::Off)
+    }
+
+    /// Returns the largest size that a copy can have. Without that much space the copy is refused,
+    /// rather than failing midway.
+    pub(super) fn expected_bytes(
+        &self,
+        record: &Record,
+        disk: Option<&Disk>,
+        as_layer: bool,
+    ) -> io::Result<u64> {
+        match disk {
+            // How much of a Ceph image is used is not known.
+            Some(disk) if disk.spec.is_ceph => return Ok(0),
+            Some(disk) => return Ok(disk.file.metadata()?.blocks() * STAT_BLOCK_BYTES),
+            None => {}
+        }
+        let overlay = self
+            .host
+            .directory(record.spec.instance)
+            .overlay(record.spec.epoch);
+        let mut bytes = overlay.metadata()?.blocks() * STAT_BLOCK_BYTES;
+        if let Some(layer) = &record.layer {
+            bytes += layer.metadata()?.len();
+        }
+        if !as_layer {
+            bytes = bytes.saturating_add(record.disk.metadata()?.len().saturating_mul(COMPRESSION));
+        }
+        Ok(bytes.min(record.spec.disk_mib << 20))
     }
 }
 
-/// The largest size that the copy can have. Without that much space the copy is refused, rather
-/// than failing midway.
-fn expected_bytes(record: &Record, overlay: &std::path::Path, as_layer: bool) -> io::Result<u64> {
-    let mut bytes = overlay.metadata()?.blocks() * STAT_BLOCK_BYTES;
-    if let Some(layer) = &record.layer {
-        bytes += layer.metadata()?.len();
-    }
-    if !as_layer {
-        bytes = bytes.saturating_add(record.disk.metadata()?.len().saturating_mul(COMPRESSION));
-    }
-    Ok(bytes.min(record.spec.disk_mib << 20))
+/// A VM whose disks are about to be copied.
+pub(super) enum Vm {
+    /// It may be stopped or removed meanwhile, which ends the jobs.
+    Running(Arc<Qmp>, Option<Guest>),
+    /// It stays locked, so that it starts only when its disks are free again.
+    Stopped(Lock),
+}
+
+/// Creates the qcow2 file that holds only the tables for a raw target.
+pub(super) fn tables_for(volumes: &Volumes, mib: u64) -> Result<File, DriverError> {
+    let mut tables = volumes.scratch().map_err(fault)?;
+    overlay::write_for_raw(&mut tables, mib).map_err(fault)?;
+    Ok(tables)
 }
 
 /// Removes the job from QEMU if the caller stops waiting for it.
@@ -258,10 +275,10 @@ impl Drop for JobGuard {
 }
 
 /// The guest agent that can freeze the file systems, and the path of the marker file.
-type Guest = (Arc<GuestAgent>, PathBuf);
+pub(super) type Guest = (Arc<GuestAgent>, PathBuf);
 
 /// Runs the jobs, and clears QEMU of copies before and afterwards.
-async fn copy(
+pub(super) async fn copy(
     control: &Arc<Qmp>,
     jobs: &[Job<'_>],
     guest: Option<Guest>,
@@ -291,12 +308,12 @@ async fn add_target(control: &Qmp, number: usize, job: &Job<'_>) -> Result<(), q
     if job.raw.is_some() {
         node["detect-zeroes"] = json!("on");
     }
-    if job.layer_mib.is_some() {
+    if matches!(job.scope, Scope::Layer(_)) {
         // Otherwise QEMU would not store the zeros that hide data of the image.
         node["backing"] = json!("base");
     }
     control.execute("blockdev-add", node, None).await?;
-    if let Some(mib) = job.layer_mib {
+    if let Scope::Layer(mib) = job.scope {
         control
             .execute(
                 "block_resize",
@@ -317,14 +334,19 @@ async fn run_jobs(
     let mut actions = Vec::new();
     for (number, job) in jobs.iter().enumerate() {
         add_target(control, number, job).await.map_err(fault)?;
-        let sync = job.layer_mib.map_or("full", |_| "top");
-        let source = job
-            .source
-            .map(|disk| volume::node_name(disk.spec.id, &disk.user));
-        let data = json!({
-            "job-id": name(number), "device": source.as_deref().unwrap_or("root"),
-            "target": name(number), "sync": sync, "auto-dismiss": false,
+        let mut data = json!({
+            "job-id": name(number), "device": job.node, "target": name(number), "auto-dismiss": false,
         });
+        match &job.scope {
+            Scope::Whole => data["sync"] = json!("full"),
+            Scope::Layer(_) => data["sync"] = json!("top"),
+            Scope::Dirty(bitmap) => {
+                data["sync"] = json!("bitmap");
+                data["bitmap"] = json!(bitmap);
+                data["bitmap-mode"] = json!("never");
+            }
+        }
+        actions.extend(job.actions.iter().cloned());
         actions.push(json!({ "type": "blockdev-backup", "data": data }));
     }
     let frozen = freeze_guest(guest).await;

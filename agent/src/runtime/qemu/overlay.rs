@@ -4,6 +4,9 @@
 //! each for the header, the refcount table and the refcounts, followed by an empty L1 table. A test
 //! verifies it with `qemu-img check`.
 
+pub mod restored;
+pub mod tables;
+
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;

@@ -61,8 +61,8 @@ impl Deadline {
 
 /// An error once the deadline has come, or when there is none. It only reads, so it may be called
 /// between fork and exec.
-pub fn check(file: &File) -> io::Result<()> {
-    match boot_time_ms() < read(file)? {
+pub fn check(file: &File, extension_ms: u64) -> io::Result<()> {
+    match boot_time_ms() < read(file)?.saturating_add(extension_ms) {
         true => Ok(()),
         false => Err(io::Error::from_raw_os_error(OVER)),
     }

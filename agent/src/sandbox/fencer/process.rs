@@ -20,14 +20,14 @@ use rustix::time::{
 use super::deadline;
 use crate::host::clock::boot_time_ms;
 
-/// Kills the instance at the deadline in the file on standard input, or exits when it does. `guest`
-/// must be a child of this process.
-pub fn run(guest: u32) -> ExitCode {
+/// Kills the instance `extension_ms` after the deadline in the file on standard input, or exits when
+/// it does. `guest` must be a child of this process.
+pub fn run(guest: u32, extension_ms: u64) -> ExitCode {
     if let Err(error) = harden() {
         eprintln!("the fencer cannot lock its memory: {error}");
         return ExitCode::FAILURE;
     }
-    match fence(guest) {
+    match fence(guest, extension_ms) {
         Ok(()) => ExitCode::SUCCESS,
         // Nothing reads the cause. This process's exit kills the instance anyway.
         Err(_) => ExitCode::FAILURE,
@@ -54,7 +54,7 @@ fn harden() -> io::Result<()> {
 }
 
 /// Waits for the guest's exit or the deadline, kills it if necessary, and reaps it.
-fn fence(guest: u32) -> io::Result<()> {
+fn fence(guest: u32, extension_ms: u64) -> io::Result<()> {
     let pid = i32::try_from(guest).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or(Errno::SRCH)?;
     // A child's pid is not reused before its parent has reaped it.
@@ -64,7 +64,7 @@ fn fence(guest: u32) -> io::Result<()> {
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
     // Exercise the kill path once, while the host is healthy.
     pidfd_probe(&guest)?;
-    let ended = match wait(&guest, &file, &timer) {
+    let ended = match wait(&guest, &file, &timer, extension_ms) {
         Ok(true) => true,
         // An error while waiting must not keep the instance alive.
         Ok(false) | Err(_) => false,
@@ -82,9 +82,9 @@ fn fence(guest: u32) -> io::Result<()> {
 }
 
 /// Returns true if the instance has exited, and false if it must be killed.
-fn wait(guest: &OwnedFd, file: &File, timer: &OwnedFd) -> io::Result<bool> {
+fn wait(guest: &OwnedFd, file: &File, timer: &OwnedFd, extension_ms: u64) -> io::Result<bool> {
     loop {
-        let deadline_ms = deadline::read(file)?;
+        let deadline_ms = deadline::read(file)?.saturating_add(extension_ms);
         if boot_time_ms() >= deadline_ms {
             return Ok(false);
         }

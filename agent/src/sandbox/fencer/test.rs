@@ -35,7 +35,7 @@ pub(crate) fn arguments() -> Vec<OsString> {
 #[ignore = "helper: other tests start it as a child process"]
 fn act_as_fencer() {
     let last = std::env::args().next_back().expect("an argument");
-    run(last.parse().expect("the guest's pid"));
+    run(last.parse().expect("the guest's pid"), 0);
     // Exit without letting the test harness print a result.
     rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).expect("killed");
 }
@@ -84,6 +84,7 @@ fn try_start(deadline: &Deadline) -> std::io::Result<u32> {
             group: None,
             view: View::Program,
             fencer: Some(Fencer {
+                extension_ms: 0,
                 arguments: arguments(),
                 deadline: file.into(),
             }),
@@ -269,6 +270,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
             group: None,
             view: View::Program,
             fencer: Some(Fencer {
+                extension_ms: 0,
                 arguments,
                 deadline: file.into(),
             }),
@@ -299,6 +301,7 @@ fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
             group: None,
             view: View::Program,
             fencer: Some(Fencer {
+                extension_ms: 0,
                 arguments: arguments(),
                 deadline: file.into(),
             }),

@@ -13,7 +13,7 @@ use super::check;
 use crate::sandbox::fencer;
 use crate::sandbox::fencer::Fencer;
 
-/// Arguments of a fencer before the guest's pid; only tests use more than one.
+/// Arguments of a fencer before the guest's pid; only tests use more than two.
 const FENCER_ARGUMENTS_MAX: usize = 4;
 
 /// A fencer that is ready to be started.
@@ -21,6 +21,7 @@ const FENCER_ARGUMENTS_MAX: usize = 4;
 pub(super) struct Guard {
     arguments: Vec<CString>,
     pub(super) deadline: RawFd,
+    extension_ms: u64,
 }
 
 impl Guard {
@@ -33,6 +34,7 @@ impl Guard {
         Ok(Self {
             arguments: arguments.collect::<Result<_, _>>()?,
             deadline: fencer.deadline.as_raw_fd(),
+            extension_ms: fencer.extension_ms,
         })
     }
 
@@ -42,7 +44,7 @@ impl Guard {
     pub(super) fn check(&self) -> io::Result<()> {
         // SAFETY: the descriptor is open until the exec, and is not closed here.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(self.deadline) });
-        fencer::check(&file)
+        fencer::check(&file, self.extension_ms)
     }
 
     /// Runs in the parent and executes the fencer. If that fails, its exit kills the instance.

@@ -38,7 +38,7 @@ fn taken_over() -> io::Error {
 pub struct Rbd<'a>(pub &'a config::Ceph);
 
 impl Rbd<'_> {
-    async fn call(self, program: &str, arguments: &[&str]) -> io::Result<Vec<u8>> {
+    pub(super) fn command(self, program: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
         command
             .arg("--conf")
@@ -49,11 +49,12 @@ impl Rbd<'_> {
             .args(arguments)
             .env_clear()
             .current_dir("/");
-        let output = command
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await?;
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    async fn call(self, program: &str, arguments: &[&str]) -> io::Result<Vec<u8>> {
+        let output = self.command(program, arguments).output().await?;
         if output.status.success() {
             return Ok(output.stdout);
         }
@@ -71,14 +72,14 @@ impl Rbd<'_> {
         ))
     }
 
-    async fn run(self, arguments: &[&str]) -> io::Result<()> {
+    pub(super) async fn run(self, arguments: &[&str]) -> io::Result<()> {
         self.call(RBD, &[arguments, &["--pool", &self.0.pool]].concat())
             .await
             .map(drop)
     }
 
     /// Runs `rbd` and parses its JSON. The tool prints nothing for an empty map.
-    async fn read<T: serde::de::DeserializeOwned + Default>(
+    pub(super) async fn read<T: serde::de::DeserializeOwned + Default>(
         self,
         arguments: &[&str],
     ) -> io::Result<T> {
@@ -104,13 +105,13 @@ impl Rbd<'_> {
     }
 
     /// Renames the image for this writer, and blocklists its daemons other than `own`. Returns the
-    /// name and whether it has contents, or `None` if there is no image.
+    /// name and the refill number of any contents, or `None` if there is no image.
     pub async fn claim(
         self,
         id: VolumeId,
         writer: u64,
         own: Option<&str>,
-    ) -> io::Result<Option<(String, bool)>> {
+    ) -> io::Result<Option<(String, Option<String>)>> {
         let image = name(id, writer);
         match self.writer(id).await? {
             None => return Ok(None),
@@ -138,7 +139,7 @@ impl Rbd<'_> {
                 self.run(&["image-meta", "remove", &image, key]).await?;
             }
         }
-        Ok(Some((image, metadata.contains_key(FILLED))))
+        Ok(Some((image, metadata.get(FILLED).cloned())))
     }
 
     pub async fn create(self, id: VolumeId, writer: u64, size_mib: u64) -> io::Result<String> {
@@ -156,8 +157,8 @@ impl Rbd<'_> {
         Ok(image)
     }
 
-    pub async fn set_filled(self, id: VolumeId, writer: u64) -> io::Result<()> {
-        self.run(&["image-meta", "set", &name(id, writer), FILLED, "true"])
+    pub async fn set_filled(self, id: VolumeId, writer: u64, contents: &str) -> io::Result<()> {
+        self.run(&["image-meta", "set", &name(id, writer), FILLED, contents])
             .await
     }
 
@@ -183,6 +184,7 @@ impl Rbd<'_> {
     /// name that no writer claims.
     pub async fn remove(self, id: VolumeId, image: &str) -> io::Result<()> {
         self.finish_removals(id).await?;
+        self.remove_snapshot(image).await?;
         let [from, to] =
             [image, &format!("{image}{REMOVED}")].map(|name| format!("{}/{name}", self.0.pool));
         self.call(RBD, &["rename", &from, &to]).await?;

@@ -287,6 +287,7 @@ async fn join_agent(
     };
     let token = member::token(client, JoinRole::Agent, name, Some(ceiling)).await?;
     let args = Join {
+        again: false,
         controllers,
         zone,
         ..Join::default()

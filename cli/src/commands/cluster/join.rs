@@ -2,6 +2,7 @@
 //! from. The key is saved first, so that a retry after a lost response uses the same key. The
 //! configuration is written last, so its presence means that the directory is complete.
 
+mod again;
 pub mod args;
 mod files;
 mod service;
@@ -40,21 +41,30 @@ pub async fn run(app: &App, mut args: Join) -> Result<()> {
         return service::run(app, args, &token).await;
     };
     let dir = std::path::absolute(dir).context(format!("`{}`", dir.display()))?;
-    for name in [CONFIG_CONTROLLER, CONFIG_AGENT] {
-        if dir.join(name).exists() {
-            let text = format!("`{}` has joined already: it holds {name}", dir.display());
-            return Err(
-                Error::failed(text).hint("every member and host has a directory of its own")
-            );
-        }
-    }
-    let (answer, config) = enroll(app, &dir, &args, &token).await?;
+    let (answer, config) = if args.again {
+        // Without a unit, the operator restarts the agent.
+        again::enroll_again(app, &dir, &args, &token, |_| Ok(())).await?
+    } else {
+        refuse_joined(&dir)?;
+        enroll(app, &dir, &args, &token).await?
+    };
     let start = start_line(&dir, args.address.is_some());
     let text = format!(
         "Joined as {}. Start it with:\n  {start}\n",
         describe_member(&answer)
     );
     app.output.value(&json(&answer, &config, &start), |_| text)
+}
+
+fn refuse_joined(dir: &Path) -> Result<()> {
+    for name in [CONFIG_CONTROLLER, CONFIG_AGENT] {
+        if dir.join(name).exists() {
+            let text = format!("`{}` has joined already: it holds {name}", dir.display());
+            let hint = "every member and host has a directory of its own; a removed host joins with --again";
+            return Err(Error::failed(text).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Redeems the token and writes the directory. Also returns the path of the configuration.

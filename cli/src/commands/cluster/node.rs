@@ -3,6 +3,7 @@
 pub mod args;
 
 use nube_client::Client;
+use nube_client::error::Exit;
 use nube_client::error::{Error, Result};
 use nube_proto::rpc;
 use nube_proto::v1::{
@@ -17,7 +18,9 @@ use crate::args::Confirm;
 use crate::commands::App;
 use crate::commands::compute::move_instance;
 use crate::commands::label::LabelEdit;
+use crate::commands::storage::restore;
 use crate::confirm;
+use crate::output::progress::warn;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
@@ -35,6 +38,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             force,
             confirm,
         } => return remove(app, &client, node, force, confirm).await,
+        Verb::Recover(args) => return restore::recover(app, &client, args).await,
         Verb::Show { node } => get(&client, node).await?,
         Verb::Drain {
             node,
@@ -121,6 +125,19 @@ async fn remove(
     confirm: Confirm,
 ) -> Result<()> {
     let node = get(client, node).await?;
+    match restore::preview(client, node.id.clone(), false).await {
+        Ok(plan) if plan.disks.is_empty() => restore::show_plan(&plan),
+        Ok(plan) => {
+            restore::show_plan(&plan);
+            warn(&format!(
+                "`cloudctl node recover {}` restores these disks from their backups",
+                node.name
+            ));
+        }
+        // A cluster before version 3 has no plan to show.
+        Err(error) if error.exit() == Exit::Failed => {}
+        Err(error) => return Err(error),
+    }
     let loss = format!("host {} and the disks of its instances", node.name);
     confirm::ask(confirm, &loss, &node.name)?;
     let request = RemoveNodeRequest {

@@ -26,7 +26,7 @@ use super::guest_access::tunnel;
 use super::hardware;
 use crate::commands::App;
 use crate::commands::compute::instance::args::{
-    Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Template, Wait,
+    Isolation, Kind, Launch, Restart, Strategy, Template, Wait,
 };
 use crate::commands::storage::backup::relaunch;
 use crate::commands::storage::image;
@@ -150,10 +150,10 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         Strategy::Spread => PlacementStrategy::Spread,
         Strategy::Pack => PlacementStrategy::Pack,
     };
-    let on_host_failure = match args.on_host_failure {
-        OnHostFailure::Keep => HostFailurePolicy::Keep,
-        OnHostFailure::Replace => HostFailurePolicy::Replace,
-    };
+    let on_host_failure = args
+        .host_failure
+        .policy()
+        .unwrap_or(HostFailurePolicy::Keep);
     Ok(LaunchInstancesRequest {
         request_id: client.request_id(),
         name: args.name.unwrap_or_default(),
@@ -162,6 +162,7 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         strategy: strategy as i32,
         if_revision: args.if_revision,
         on_host_failure: on_host_failure.into(),
+        restore_delay_seconds: args.host_failure.delay_seconds(),
         ip: args.ip.map(|ip| ip.to_string()).unwrap_or_default(),
         delete_protection: args.protect,
         expires_at_ms: args.expires.unwrap_or_default().at_ms,

@@ -83,7 +83,12 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, comman
         .with("", format!("{month} {currency} per month of 730 hours"))
         .with("funds", runway.unwrap_or_default())
         .with("revision", at)
-        .with_if(policy == HostFailurePolicy::Replace, "if lost", replaced);
+        .with_if(policy == HostFailurePolicy::Replace, "if lost", replaced)
+        .with_if(
+            policy == HostFailurePolicy::Restore,
+            "if lost",
+            "restored on another host, from its newest backup",
+        );
     let mut text = lines(fields);
     if !preview.quota.is_empty() {
         text.push_str(&format!("\n{}", quota(style, &preview.quota)));

@@ -22,10 +22,10 @@ use crate::{complete, confirm};
 
 /// Change an instance's name, delete protection, expiry time, sleep, user-data or hardware.
 ///
-/// The hardware of a VM changes only while it is stopped.
+/// The hardware of a VM, and what happens if its host is lost, change only while it is stopped.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["disk_bus", "network_card", "machine", "clock", "os", "firmware", "secure_boot", "tpm"])
-    .args(["metadata_tokens", "metadata_hops", "on_shutdown"])
+    .args(["metadata_tokens", "metadata_hops", "on_shutdown", "on_host_failure", "restore_delay"])
     .args(["sleep_after", "sleep_cpu", "wake_ports", "wake_from", "wake_hours"]))]
 #[command(after_help = "Examples:
   cloudctl update db --protect
@@ -61,6 +61,8 @@ pub struct Update {
 
     #[command(flatten)]
     pub sleep: super::sleep::Policy,
+    #[command(flatten)]
+    pub host_failure: super::host_failure::HostFailure,
     /// Raise a VM's hardware version to this number, or to `latest`. Its devices keep their PCI
     /// addresses. Version 2 adds a screen and CD drives.
     #[arg(long, value_name = "VERSION", value_parser = parse_version, group = "change")]
@@ -136,6 +138,8 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         hardware,
         sleep_policy,
         behavior,
+        on_host_failure: args.host_failure.policy().unwrap_or_default().into(),
+        restore_delay_seconds: args.host_failure.delay_seconds(),
         ..UpdateInstanceRequest::default()
     };
     send(app, request, |updated| lines(updated.details())).await

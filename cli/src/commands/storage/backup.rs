@@ -12,6 +12,7 @@ use nube_client::error::{Exit, Result};
 use nube_present::resource::storage::backup::volume_backups;
 use nube_present::text::escape;
 use nube_proto::rpc;
+use nube_proto::v1::AcknowledgeBackupRequest;
 use nube_proto::v1::{
     Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, DeleteBackupScheduleRequest,
     GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest, SetBackupScheduleRequest,
@@ -36,13 +37,30 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             source,
             take,
             all_disks,
-        } => create(app, &client, (source.into(), all_disks), take).await,
+            full,
+        } => {
+            let request = CreateBackupRequest {
+                source: Some(source.into()),
+                all_disks,
+                full,
+                ..Default::default()
+            };
+            create(app, &client, request, take).await
+        }
         Verb::List { source, filter } => list(app, &client, source.into(), filter.labels()).await,
         Verb::Show(backup) => {
             let backup = get(&client, backup.name).await?;
             app.output.details(&backup)
         }
         Verb::Verify(backup) => verify(app, &client, backup.name).await,
+        Verb::Acknowledge(backup) => {
+            let request = AcknowledgeBackupRequest {
+                request_id: client.request_id(),
+                backup: backup.name,
+            };
+            app.output
+                .details(&client.call("acknowledge backup", request).await?)
+        }
         Verb::Restore {
             backup,
             new_volume,
@@ -59,24 +77,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             volume::create(app, &client, args).await
         }
-        Verb::Delete(backup) => {
-            let mut text = format!("deleted {}\n", escape(&backup.name));
-            // A repeated request finds no backup, and the delete itself reports any other error.
-            let existing = get(&client, backup.name.clone()).await;
-            if let Some(parts) = existing
-                .ok()
-                .map(|backup| volume_backups(&backup))
-                .filter(|parts| !parts.is_empty())
-            {
-                text += &format!("the backups of its volumes stay: {}\n", escape(&parts));
-            }
-            let request = DeleteBackupRequest {
-                request_id: client.request_id(),
-                backup: backup.name,
-            };
-            let done = client.call("delete backup", request).await?;
-            app.output.message(&done, |_| text)
-        }
+        Verb::Delete(backup) => delete(app, &client, backup.name).await,
         Verb::Schedule {
             source,
             every,
@@ -96,17 +97,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 pub async fn create(
     app: &App,
     client: &Client,
-    (source, all_disks): (BackupSource, bool),
+    mut request: CreateBackupRequest,
     take: Take,
 ) -> Result<()> {
-    let instance = source.instance.clone();
-    let request = CreateBackupRequest {
-        request_id: client.request_id(),
-        source: Some(source),
-        name: take.name.unwrap_or_default(),
-        all_disks,
-        ..Default::default()
-    };
+    let instance = request.source.clone().unwrap_or_default().instance;
+    let all_disks = request.all_disks;
+    request.request_id = client.request_id();
+    request.name = take.name.unwrap_or_default();
     let mut operations = [client.call("back up", request).await?];
     if !instance.is_empty() && !all_disks {
         volume::warn_of_left_out(client, &instance, "backup").await;
@@ -119,6 +116,22 @@ pub async fn create(
     let backup = get(client, ended.backup_id).await?;
     snapshot::warn_if_crash_consistent(backup.disk_use());
     app.output.details(&backup)
+}
+
+async fn delete(app: &App, client: &Client, backup: String) -> Result<()> {
+    let mut text = format!("deleted {}\n", escape(&backup));
+    // A repeated request finds no backup, and the delete itself reports any other error.
+    let existing = get(client, backup.clone()).await;
+    let parts = existing.ok().map(|backup| volume_backups(&backup));
+    if let Some(parts) = parts.filter(|parts| !parts.is_empty()) {
+        text += &format!("the backups of its volumes stay: {}\n", escape(&parts));
+    }
+    let request = DeleteBackupRequest {
+        request_id: client.request_id(),
+        backup,
+    };
+    let done = client.call("delete backup", request).await?;
+    app.output.message(&done, |_| text)
 }
 
 async fn get(client: &Client, backup: String) -> Result<Backup> {
@@ -191,14 +204,17 @@ async fn schedule(
     client: &Client,
     (source, all_disks): (BackupSource, bool),
     every_seconds: u64,
-    keep: u32,
+    keep: args::Keep,
 ) -> Result<()> {
     let instance = source.instance.clone();
     let request = SetBackupScheduleRequest {
         request_id: client.request_id(),
         source: Some(source),
         every_seconds,
-        keep,
+        keep: keep.keep.unwrap_or(1),
+        keep_hourly: keep.keep_hourly.unwrap_or_default(),
+        keep_daily: keep.keep_daily.unwrap_or_default(),
+        keep_weekly: keep.keep_weekly.unwrap_or_default(),
         all_disks,
     };
     let set = client.call("schedule backups", request).await?;

@@ -10,6 +10,7 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
 use nube_present::resource::storage::volume::state;
+use nube_proto::v1::CreateBackupRequest;
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
@@ -61,7 +62,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 volume: volume.name,
                 ..Default::default()
             };
-            return backup::create(app, &client, (source, false), take).await;
+            let request = CreateBackupRequest {
+                source: Some(source),
+                ..Default::default()
+            };
+            return backup::create(app, &client, request, take).await;
         }
         Verb::Attach {
             volume,

@@ -4,17 +4,15 @@
 mod compare;
 mod instance;
 
-use std::time::Duration;
-
 use futures::StreamExt;
-use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory, InventoryTarget, open_stream};
+use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory};
 use nube_proto::v1;
 use nube_state::command::{AdoptVolume, CreateVolume, DiscardDisk};
 use nube_state::storage::backup::Origin;
 use nube_state::storage::volume::{Backend, Content};
 use nube_state::{Command, State};
 use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
-use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, ProjectId};
+use nube_types::{Mib, NodeId, PlacementEpoch};
 use tonic::{Request, Status};
 
 use crate::api::mutate::{self, mutate};
@@ -22,23 +20,8 @@ use crate::api::resolve;
 use crate::context::Context;
 use crate::wire::{field, status};
 
-const DEADLINE: Duration = Duration::from_secs(10);
 const HOSTS_AT_ONCE: usize = 32;
 const LISTED_MAX: usize = 1_000;
-
-/// Asks a host for its inventory, with the full record of the disk whose ID is `in_full`.
-async fn fetch_inventory(
-    context: &Context,
-    node: NodeId,
-    in_full: String,
-) -> Result<Inventory, Status> {
-    let kind = open_stream::Kind::Inventory(InventoryTarget { in_full });
-    // No project has this id, so the streams count against no tenant's limit.
-    context
-        .agents
-        .ask((node, ProjectId(0), InstanceId(0)), kind, DEADLINE)
-        .await
-}
 
 /// Lists the differences between the state and the disks that the hosts have.
 pub async fn differences(context: &Context) -> Result<v1::ListDifferencesResponse, Status> {
@@ -47,7 +30,7 @@ pub async fn differences(context: &Context) -> Result<v1::ListDifferencesRespons
     let ask = |node| async move {
         (
             node,
-            fetch_inventory(context, node, String::new()).await.ok(),
+            context.agents.inventory(node, String::new()).await.ok(),
         )
     };
     let asking = futures::stream::iter(hosts).map(ask);
@@ -120,7 +103,7 @@ pub async fn adopt(
     let node = resolve::node(&*context.read().await?, &change.node)?
         .facts
         .id;
-    let inventory = fetch_inventory(context, node, disk.to_string()).await?;
+    let inventory = context.agents.inventory(node, disk.to_string()).await?;
     // Adopting an instance also adopts the volumes that moved with it, so a volume may already be
     // recorded on this host. Nothing is left to do then.
     if let Origin::Volume(id) = disk
@@ -183,7 +166,7 @@ pub async fn discard(
     let node = resolve::node(&*context.read().await?, &change.node)?
         .facts
         .id;
-    let inventory = fetch_inventory(context, node, String::new()).await?;
+    let inventory = context.agents.inventory(node, String::new()).await?;
     // Only instances have a placement epoch. For a volume, the lookup only checks that it exists.
     let epoch = PlacementEpoch(match disk {
         Origin::Instance(_) => held_instance(&inventory, disk)?.placement_epoch,

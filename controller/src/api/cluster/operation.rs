@@ -148,7 +148,7 @@ impl OperationService for Service {
         let cancel = |state: &State| {
             let operation = find(state, &permit, &change.operation)?;
             if operation.by_operator && operation.is_running() && !permit.is_operator() {
-                let text = "an operator started this move, and only an operator can cancel it";
+                let text = "an operator started this operation, and only an operator can cancel it";
                 return Err(status::precondition("STARTED_BY_OPERATOR", text.to_owned()));
             }
             Ok(Command::CancelOperation(operation.project, operation.id))

@@ -129,6 +129,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         network,
         labels,
         on_host_failure,
+        failover,
         needs,
         security_groups,
         hardware,
@@ -178,6 +179,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         force: _,
         runs: _,
         host_owes_cleanup: _,
+        restored: _,
         revision: _,
     } = source;
     // These describe the source for the EC2 endpoint, such as its reservation.
@@ -188,6 +190,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         network: network.to_string(),
         labels,
         on_host_failure: convert::host_failure(*on_host_failure).into(),
+        restore_delay_seconds: failover.map_or(0, |failover| failover.delay_s),
         security_groups: security_groups.iter().map(ToString::to_string).collect(),
         hardware: hardware.map(Into::into),
         behavior: convert::inherited_behavior(*behavior),

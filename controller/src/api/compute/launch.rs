@@ -9,6 +9,7 @@ use nube_state::compute::instance::resize;
 use nube_state::compute::instance_type;
 use nube_state::identity::{project, ssh_key};
 use nube_state::network::{network, uplink};
+use nube_state::storage::restore;
 use nube_state::{
     Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Node, Refusal,
     State,
@@ -184,7 +185,7 @@ pub fn check(
         let needed = needed.map_err(|refusal| status::from_refusal(&refusal))?;
         placement.isolation = placement.isolation.max(placement::isolation(needed));
     }
-    let on_host_failure = host_failure(request)?;
+    let on_host_failure = field::host_failure(request.on_host_failure)?.unwrap_or_default();
     let mut ssh_keys = keys(state, project, &request.ssh_keys)?;
     if request.without_default_key && request.ssh_keys.is_empty() {
         ssh_keys.clear();
@@ -248,6 +249,7 @@ fn options(
                 .prefixes
                 .is_empty(),
         devices: None,
+        restore_delay_s: Some(request.restore_delay_seconds).filter(|seconds| *seconds != 0),
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
 }
@@ -336,16 +338,6 @@ fn wanted_placement(
     })
 }
 
-fn host_failure(request: &v1::LaunchInstancesRequest) -> Result<HostFailurePolicy, Status> {
-    match v1::HostFailurePolicy::try_from(request.on_host_failure) {
-        Ok(v1::HostFailurePolicy::Unspecified | v1::HostFailurePolicy::Keep) => {
-            Ok(HostFailurePolicy::Keep)
-        }
-        Ok(v1::HostFailurePolicy::Replace) => Ok(HostFailurePolicy::Replace),
-        Err(_) => Err(status::invalid("on_host_failure", "keep or replace")),
-    }
-}
-
 /// The named keys. If none is named and the project has exactly one key, that key.
 pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
     field::at_most("ssh_keys", names.len(), SSH_KEYS_PER_INSTANCE_MAX)?;
@@ -392,12 +384,17 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
     // Skip hosts that do not suit the network. If none does, keep all, so `apply` names the cause.
     let skips_unsuitable =
         hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
+    let needs_long_lease = validated.on_host_failure == HostFailurePolicy::Restore;
     let is_allowed = |node: &Node| {
         !(skips_unsuitable && is_unsuitable(node))
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
+            && (!needs_long_lease || restore::is_supported_by(node))
     };
-    let is_limited = skips_unsuitable || validated.node.is_some() || !validated.volumes.is_empty();
+    let is_limited = skips_unsuitable
+        || needs_long_lease
+        || validated.node.is_some()
+        || !validated.volumes.is_empty();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
     let request = &validated.placement;

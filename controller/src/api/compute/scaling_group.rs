@@ -39,7 +39,10 @@ fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {
 
 /// Refuses what has a meaning only for single instances.
 fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
-    let replaces = template.on_host_failure() == v1::HostFailurePolicy::Replace;
+    let is_leased = matches!(
+        template.on_host_failure(),
+        v1::HostFailurePolicy::Replace | v1::HostFailurePolicy::Restore
+    );
     let fields = [
         ("name", !template.name.is_empty()),
         ("count", template.count > 1),
@@ -56,7 +59,8 @@ fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
             "strategy",
             template.strategy() == v1::PlacementStrategy::Pack,
         ),
-        ("on_host_failure", replaces),
+        ("on_host_failure", is_leased),
+        ("restore_delay_seconds", template.restore_delay_seconds != 0),
         ("one_zone", template.one_zone),
     ];
     match fields.into_iter().find(|(_, is_set)| *is_set) {

@@ -108,6 +108,8 @@ pub fn command(
             .filter(|behavior| behavior.over(instance.behavior) != instance.behavior),
         sleep_policy: field::sleep_policy(request.sleep_policy.as_ref())?,
         force: request.force,
+        on_host_failure: field::host_failure(request.on_host_failure)?,
+        restore_delay_s: Some(request.restore_delay_seconds).filter(|seconds| *seconds != 0),
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     }))
 }

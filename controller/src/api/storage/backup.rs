@@ -4,10 +4,12 @@
 use nube_proto::v1;
 use nube_proto::v1::backup_service_server::BackupService;
 use nube_state::command::{SetBackupSchedule, StartBackup};
+use nube_state::storage::backup::retention::Retention;
 use nube_state::storage::backup::schedule::BackupSchedule;
 use nube_state::storage::backup::{self, Origin};
 use nube_state::storage::volume;
 use nube_state::{Backup, Command, Kind, State, Volume, label};
+use nube_types::BackupId;
 use nube_types::{OperationId, ProjectId};
 use tonic::{Request, Response, Status};
 
@@ -16,7 +18,7 @@ use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::replication;
+use crate::replication::check::{self, Speed};
 use crate::wire::convert::storage;
 use crate::wire::{Reply, field, page, status};
 
@@ -73,6 +75,7 @@ impl BackupService for Service {
                 project: permit.project,
                 origin: origin(state, permit.project, change.source.as_ref())?,
                 name: name.clone(),
+                reads_all: change.full,
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
             }))
         };
@@ -101,16 +104,14 @@ impl BackupService for Service {
 
     async fn verify_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
-        let (backup, shown) = {
-            let state = self.context.read().await?;
-            let backup: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
-            (backup.clone(), storage::backup(&state, backup))
-        };
+        let state = self.context.read().await?;
+        let backup = resolve::owned::<Backup>(&state, caller.project, &message.backup)?.clone();
+        drop(state);
         // A verification loads the object store as an upload does, so they share a limit.
         let share = self.context.blobs.uploads.take(caller.actor.clone());
         let _share = share.ok_or_else(|| status::too_many("uploads and verifications"))?;
         for file in backup.blobs() {
-            if let Some(damage) = replication::damage(&self.context, file).await? {
+            if let Some(damage) = check::verify(&self.context, file, Speed::Full).await? {
                 let text = format!(
                     "backup `{}` is damaged: {damage}; take a new one",
                     backup.name
@@ -118,7 +119,23 @@ impl BackupService for Service {
                 return Err(status::precondition("BACKUP_DAMAGED", text));
             }
         }
-        Ok(Response::new(shown))
+        // The check may have repaired the backup.
+        let state = self.context.views.now();
+        let backup = state.backups.get(&backup.id).unwrap_or(&backup);
+        Ok(Response::new(storage::backup(&state, backup)))
+    }
+
+    async fn acknowledge_backup(
+        &self,
+        request: Request<v1::AcknowledgeBackupRequest>,
+    ) -> Reply<v1::Backup> {
+        let (permit, change) = mutate::take(request)?;
+        let acknowledge = |state: &State| {
+            let backup: &Backup = resolve::owned(state, permit.project, &change.backup)?;
+            Ok(Command::AcknowledgeBackup(permit.project, backup.id))
+        };
+        let done = mutate(&self.context, &change, &permit, acknowledge).await?;
+        done.show(BackupId(done.digits()?), storage::backup)
     }
 
     async fn delete_backup(
@@ -140,11 +157,17 @@ impl BackupService for Service {
     ) -> Reply<v1::BackupSchedule> {
         let (permit, change) = mutate::take(request)?;
         let find = |state: &State| origin(state, permit.project, change.source.as_ref());
+        let retention = Retention {
+            hourly: change.keep_hourly,
+            daily: change.keep_daily,
+            weekly: change.keep_weekly,
+        };
         let set = |state: &State| {
             Ok(Command::SetBackupSchedule(SetBackupSchedule {
                 project: permit.project,
                 origin: find(state)?,
                 plan: Some((change.every_seconds, change.keep)),
+                retention: Some(retention).filter(|retention| *retention != Retention::default()),
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
             }))
         };
@@ -181,6 +204,7 @@ impl BackupService for Service {
                 project: permit.project,
                 origin: origin(state, permit.project, change.source.as_ref())?,
                 plan: None,
+                retention: None,
                 all_disks: false,
             }))
         };

@@ -2,6 +2,7 @@
 
 use nube_proto::v1;
 use nube_state::network::security_group::Protocol;
+use nube_state::storage::damage;
 use nube_state::storage::image::{ExposedPort, UserDataSupport};
 use nube_state::{self as state, State};
 use nube_types::ProjectId;
@@ -57,6 +58,7 @@ pub fn image(image: &state::Image) -> v1::Image {
         Some(UserDataSupport::CloudInit) => v1::UserDataSupport::CloudInit,
     };
     v1::Image {
+        damaged: false,
         id: image.id.to_string(),
         project_id: spec.project.to_string(),
         name: spec.name.to_string(),
@@ -111,6 +113,7 @@ pub fn priced_image(state: &State, record: &state::Image) -> v1::Image {
     let shares = record.shares.iter();
     v1::Image {
         price_nanos_per_month: price,
+        damaged: damage::has_marked(state, record.blobs()),
         public: record.public,
         labels: super::labels(state, state::Kind::Image, record.id.0),
         shared_with: shares.map(|share| share.name.to_string()).collect(),
@@ -154,6 +157,7 @@ pub fn image_for(state: &State, record: &state::Image, project: ProjectId) -> v1
         user_data_support: full.user_data_support,
         hardware: full.hardware,
         offered_by: owner(state, record),
+        damaged: damage::has_marked(state, record.blobs()),
         public: record.public,
         ..v1::Image::default()
     }

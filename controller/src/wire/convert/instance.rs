@@ -3,9 +3,11 @@
 use nube_proto::{machine, v1};
 use nube_state as state;
 use nube_state::cluster::operation::moves;
+use nube_state::cluster::version;
 use nube_state::compute::instance::behavior::Behavior;
 use nube_state::compute::instance::keys::{self, KeyState};
 use nube_state::compute::instance::sleep::{Request, Sleep};
+use nube_state::storage::restore;
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
 
@@ -43,7 +45,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         desired_state: desired(instance.desired).into(),
         state: instance_state(instance.state).into(),
         stage: stage(instance.stage).into(),
-        reason: instance.reason.clone(),
+        reason: reason_with_advice(state, instance),
         reason_code: reason::code(Reason::parse(&instance.reason)).into(),
         vcpus: instance.vcpus,
         memory_mib: instance.memory.0,
@@ -93,12 +95,38 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     message
 }
 
+/// The stored reason of a lost instance cannot name its newest backup, because that may change.
+fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
+    let Reason::HostRemoved { host } = Reason::parse(&instance.reason) else {
+        return instance.reason.clone();
+    };
+    if version::current(state) < version::V3 {
+        return instance.reason.clone();
+    }
+    let name = &instance.name;
+    let advice = match restore::plan::newest_backup(state, instance) {
+        Some(backup) => format!(
+            "`cloudctl restore {name}` brings it back from backup {}",
+            backup.name
+        ),
+        None => {
+            format!("it has no backup, and `cloudctl restore {name} --from-image` makes a new disk")
+        }
+    };
+    format!("its host {host} was removed for ever, and its disk with it; {advice}")
+}
+
 fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
     message.delete_protection = instance.protected;
     message.behavior = instance.behavior.map(behavior);
     message.started_at_ms = instance.started_at.unwrap_or(instance.created_at).0;
     message.expires_at_ms = instance.expires_at.map_or(0, |at| at.0);
     message.sleep = instance.sleep.as_deref().map(sleep);
+    message.restore_delay_seconds = instance.failover.map_or(0, |failover| failover.delay_s);
+    if let Some(restored) = instance.restored {
+        message.restored_backup_id = restored.backup.to_string();
+        message.restored_at_ms = restored.at.0;
+    }
 }
 
 fn sleep(sleep: &Sleep) -> v1::InstanceSleep {
@@ -158,6 +186,7 @@ pub fn host_failure(policy: HostFailurePolicy) -> v1::HostFailurePolicy {
     match policy {
         HostFailurePolicy::Keep => v1::HostFailurePolicy::Keep,
         HostFailurePolicy::Replace => v1::HostFailurePolicy::Replace,
+        HostFailurePolicy::Restore => v1::HostFailurePolicy::Restore,
     }
 }
 

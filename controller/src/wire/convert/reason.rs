@@ -12,7 +12,7 @@ pub fn code(reason: Reason<'_>) -> ReasonCode {
         }
         Reason::PoweredOff => ReasonCode::PoweredOff,
         Reason::HostDiskFull => ReasonCode::HostDiskFull,
-        Reason::HostLost => ReasonCode::HostLost,
+        Reason::HostLost | Reason::HostLostWithoutBackup => ReasonCode::HostLost,
         Reason::HostRemoved { .. } => ReasonCode::HostRemoved,
         Reason::DiskLost { .. } => ReasonCode::DiskLost,
         Reason::TimedOut { .. } => ReasonCode::TimedOut,

@@ -1,6 +1,7 @@
 //! Converts volumes, backups and operations.
 
 use nube_proto::v1;
+use nube_proto::v1::OperationStep as ApiStep;
 use nube_state::cluster::operation::moves::Step;
 use nube_state::cluster::operation::task::{TaskKind, TaskStep};
 use nube_state::cluster::operation::{Status, Work};
@@ -103,6 +104,7 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         labels: labels(state, Kind::Volume, volume.id.0),
         created_at_ms: volume.created_at.0,
         may_be_mounted: false,
+        displaced_from_id: id_or_empty(volume.displaced.map(|from| from.disk)),
         revision: volume.revision,
     }
 }
@@ -131,6 +133,10 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
         revision: backup.revision,
         instance: backup.setup.as_ref().map(|stored| setup(state, stored)),
         root_backup_id: id_or_empty(backup.part_of),
+        damaged: backup.is_damaged,
+        suspect: backup.is_suspect,
+        held: backup.is_held,
+        from_bitmap: backup.full_read_at.is_some(),
     }
 }
 
@@ -165,6 +171,7 @@ fn setup(state: &State, setup: &nube_state::storage::backup::setup::Setup) -> v1
 pub fn schedule(state: &State, schedule: &BackupSchedule) -> v1::BackupSchedule {
     // A disk that was lost with its host has no name here.
     let disk = job::disk(state, schedule.project, schedule.origin).ok();
+    let retention = schedule.retention.unwrap_or_default();
     v1::BackupSchedule {
         source_id: schedule.origin.to_string(),
         source_name: id_or_empty(disk.map(|disk| disk.name)),
@@ -173,12 +180,18 @@ pub fn schedule(state: &State, schedule: &BackupSchedule) -> v1::BackupSchedule 
         next_at_ms: schedule.next_at.0,
         problem: schedule.problem.clone(),
         all_disks: schedule.all_disks,
+        keep_hourly: retention.hourly,
+        keep_daily: retention.daily,
+        keep_weekly: retention.weekly,
     }
 }
 
-pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::Operation {
-    use v1::OperationStep as ApiStep;
-    let (kind, step) = match &operation.work {
+fn kind_and_step(work: &Work) -> (v1::OperationKind, ApiStep) {
+    match work {
+        Work::Restore(job) => (
+            v1::OperationKind::Restore,
+            job.to.map_or(ApiStep::Checking, |_| ApiStep::Copying),
+        ),
         Work::Backup(_) => (v1::OperationKind::Backup, ApiStep::Copying),
         Work::Task(task) => (
             match task.kind {
@@ -203,7 +216,11 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
                 Step::Aborted => ApiStep::Unspecified,
             },
         ),
-    };
+    }
+}
+
+pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::Operation {
+    let (kind, step) = kind_and_step(&operation.work);
     let (status, step) = match operation.status {
         Status::Running => (v1::OperationState::Running, step),
         Status::Succeeded => (v1::OperationState::Succeeded, ApiStep::Unspecified),
@@ -211,6 +228,15 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
         Status::Cancelled => (v1::OperationState::Cancelled, ApiStep::Unspecified),
     };
     let moving = operation.as_move();
+    let restore = operation.as_restore();
+    let recovery = restore
+        .filter(|job| job.is_recovery)
+        .map(|job| (job.from, job.to));
+    let (from, to) = moving
+        .map(|migration| (migration.from, migration.to))
+        .or(recovery)
+        .unzip();
+    let created_backup = operation.as_backup().map(|_| BackupId(operation.id.0));
     v1::Operation {
         id: operation.id.to_string(),
         project_id: operation.project.to_string(),
@@ -223,9 +249,9 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
         total_bytes: operation.total_bytes,
         problem: operation.problem.clone(),
         live: moving.is_some_and(|migration| migration.is_live && migration.step != Step::Queued),
-        source_node_name: node_name(state, moving.map(|migration| migration.from), sees_hosts),
-        target_node_name: node_name(state, moving.and_then(|migration| migration.to), sees_hosts),
-        backup_id: id_or_empty(operation.as_backup().map(|_| BackupId(operation.id.0))),
+        source_node_name: node_name(state, from, sees_hosts),
+        target_node_name: node_name(state, to.flatten(), sees_hosts),
+        backup_id: id_or_empty(created_backup.or(restore.and_then(|job| job.backup))),
         created_at_ms: operation.created_at.0,
         deadline_ms: operation.deadline.0,
         ended_at_ms: operation.ended_at.map_or(0, |at| at.0),

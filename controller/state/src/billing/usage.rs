@@ -147,6 +147,26 @@ pub(crate) fn hold(
     put(state, run);
 }
 
+/// Like [`hold`], for storage whose run this entry may have closed already. An entry has only one
+/// transition for a subject, so that one then records both the end and the new start.
+pub(crate) fn hold_again(
+    state: &mut State,
+    subject: Subject,
+    project: ProjectId,
+    resource: &str,
+    size: u64,
+) {
+    let index = state.index;
+    let just_closed = newest(state, subject).filter(|run| run.end_index == Some(index));
+    let ended = just_closed.and_then(|run| run.end);
+    hold(state, subject, project, resource, size);
+    if let Some(ended) = ended {
+        state.transitions.update(&(index, subject), |transition| {
+            transition.kind = TransitionKind::Restarted { ended };
+        });
+    }
+}
+
 /// Starts to meter the images and disks that storage format 1 did not meter.
 pub(crate) fn meter_storage(state: &mut State) {
     let before = state.clone();

@@ -60,6 +60,9 @@ pub struct NewRecord {
     /// The prefix of the guest's IPv6 address, which it keeps if the cluster has this prefix.
     #[n(4)]
     pub prefix: Option<PublicPrefix>,
+    /// The volume that it boots from, which must have been adopted before.
+    #[n(5)]
+    pub root: Option<VolumeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -109,6 +112,7 @@ pub fn is_in_transit(state: &State, node: NodeId, disk: Origin) -> bool {
     let carries_disk =
         |work: &moves::Move| matches!(disk, Origin::Volume(id) if work.volumes.contains(&id));
     awaits_cleanup
+        || crate::storage::displaced::is_in_transit(state, node, disk)
         || crate::cluster::operation::open(state).any(|operation| {
             let moving = operation.as_move();
             moving.is_some_and(|work| operation.subject == disk || carries_disk(work))
@@ -199,7 +203,11 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
     if new.launch.options.and_then(|options| options.disk) != Some(command.disk) {
         return Err(Refusal::invalid("disk", "that of the adopted instance"));
     }
-    instance::launch::launch(state, &new.launch).map_err(|refusal| final_refusal(disk, refusal))?;
+    let launched = match new.root {
+        Some(root) => launch_from_volume(state, command.node, &new.launch, root),
+        None => instance::launch::launch(state, &new.launch),
+    };
+    launched.map_err(|refusal| final_refusal(disk, refusal))?;
     let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
     restore_mac(state, &mut instance, new.mac);
     instance.set_hardware(new.hardware);
@@ -215,6 +223,36 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
     network::touch(state, instance.network);
     instance::store(state, instance);
     Ok(())
+}
+
+/// Launches the record of an instance that boots from a volume on its host.
+fn launch_from_volume(
+    state: &mut State,
+    node: NodeId,
+    launch: &LaunchInstances,
+    root: VolumeId,
+) -> Result<Outcome, Refusal> {
+    let known = state.volumes.get(&root).filter(|volume| {
+        volume.project == launch.project
+            && (volume.backend == Backend::Ceph || volume.node == Some(node))
+    });
+    let why = "is the instance's root volume; adopt it into the instance's project first";
+    let mut volume = known
+        .ok_or_else(|| refuse(Origin::Volume(root), why))?
+        .clone();
+    let image = resource::get::<Image>(state, &launch.image)?;
+    // An adopted volume has no image, and its content was a guess until now.
+    if volume.image.is_none() && volume.attachment.is_none() {
+        volume.content = Some(crate::storage::backup::content_of(image));
+    }
+    volume.image = Some(image.id);
+    volume::store(state, volume);
+    let command = volume::attach::LaunchWithVolumes {
+        launch: launch.clone(),
+        root: Some(root),
+        volumes: Vec::new(),
+    };
+    volume::attach::launch(state, &command)
 }
 
 /// Gives the instance its guest's MAC address, if that has the cluster's format and is unused.
@@ -309,17 +347,29 @@ pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<O
 pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcome, Refusal> {
     let DiscardDisk { node, disk, epoch } = *command;
     check_idle(state, node, disk)?;
-    let host = match disk {
-        Origin::Instance(id) => state.instances.get(&id).map(|instance| instance.node),
-        Origin::Volume(id) => state.volumes.get(&id).and_then(|volume| volume.node),
-    };
-    if host == Some(node) {
+    if is_placed_on(state, node, disk) {
         return Err(refuse(
             disk,
             "belongs on this host; its owner can delete it",
         ));
     }
+    order_discard(state, node, disk, epoch);
+    Ok(Outcome::Done)
+}
+
+/// Returns whether the state has the disk on this host.
+pub(crate) fn is_placed_on(state: &State, node: NodeId, disk: Origin) -> bool {
+    let host = match disk {
+        Origin::Instance(id) => state.instances.get(&id).map(|instance| instance.node),
+        Origin::Volume(id) => state.volumes.get(&id).and_then(|volume| volume.node),
+    };
+    host == Some(node)
+}
+
+/// Records that a host must delete its copy of a disk, unless it has that order already.
+pub(crate) fn order_discard(state: &mut State, node: NodeId, disk: Origin, epoch: PlacementEpoch) {
     match disk {
+        Origin::Instance(instance) if state.evictions.get(&(instance, node)).is_some() => {}
         Origin::Instance(instance) => {
             let eviction = Eviction {
                 instance,
@@ -347,7 +397,6 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
             volume::owe(state, remnant);
         }
     }
-    Ok(Outcome::Done)
 }
 
 pub(crate) fn note_instance(state: &State, command: &AdoptInstance) -> Option<Note> {

@@ -3,10 +3,13 @@
 
 pub(crate) mod command;
 pub mod overcommit;
+mod text;
 
+use self::text::bounded_facts;
+pub(crate) use self::text::{bounded, bounded_unknown};
 use minicbor::{Decode, Encode};
 pub use nube_types::hardware::Accelerator;
-use nube_types::limits::{NODES_MAX, REASON_BYTES_MAX};
+use nube_types::limits::NODES_MAX;
 use nube_types::{Labels, Mib, Name, NodeId, ProjectId, TimestampMs, label};
 
 use crate::cluster::trust::{self, Trust};
@@ -20,12 +23,8 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::resource;
 use crate::state::State;
+use crate::storage::displaced;
 use crate::table::Record;
-
-/// Limit on the unknown objects that are stored per host.
-const UNKNOWN_LISTED_MAX: usize = 20;
-/// Limit on the drivers that a host may report; only a few exist.
-const DRIVERS_MAX: usize = 16;
 
 /// What an agent reports about its host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -135,6 +134,9 @@ pub struct Node {
     /// The memory that its sleeping VMs have freed. `None` stands for 0.
     #[n(13)]
     pub freed_memory: Option<Mib>,
+    /// It may have displaced disks, and gets no new work until the leader has looked.
+    #[cbor(n(14), skip_if = "std::ops::Not::not")]
+    pub awaits_inspection: bool,
 }
 
 impl Record for Node {
@@ -233,6 +235,7 @@ impl Node {
             trust: Trust::default(),
             overcommit: None,
             freed_memory: None,
+            awaits_inspection: false,
         }
     }
 
@@ -277,6 +280,9 @@ impl Node {
         }
         if self.drained {
             return Some("it is drained".to_owned());
+        }
+        if self.awaits_inspection {
+            return Some("it is being searched for displaced disks".to_owned());
         }
         if used.evictions > 0 {
             let count = used.evictions;
@@ -332,11 +338,13 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
         node.last_sequence = 0;
     }
     let was_reachable = node.reachable;
+    let is_first_handshake = node.facts.agent_epoch == 0 || state.nodes.get(&facts.id).is_none();
     trust::learn(&mut node, facts);
     let believed = trust::believed(state, Some(&node), bounded_facts(facts));
     overlay::note_conflict(state, facts, &believed);
     overlay::settle(state, &node.facts, &believed);
     node.facts = believed;
+    node.awaits_inspection |= is_first_handshake && displaced::may_have_returned(state, &node);
     node.update_reachability(true, state.time);
     if !was_reachable {
         network::touch_targets(state, facts.id);
@@ -353,34 +361,6 @@ fn new_node(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
     resource::check_room("nodes", state.nodes.len(), NODES_MAX)?;
     // Its overlay claims are not checked yet.
     Ok(Node::new(overlay::without(facts.clone()), state.time))
-}
-
-/// Truncates an agent's texts, which are only displayed.
-fn bounded_facts(facts: &NodeFacts) -> NodeFacts {
-    NodeFacts {
-        zone: bounded(&facts.zone),
-        boot_id: bounded(&facts.boot_id),
-        agent_version: bounded(&facts.agent_version),
-        hypervisor_version: bounded(&facts.hypervisor_version),
-        kernel_version: bounded(&facts.kernel_version),
-        accelerator_reason: bounded(&facts.accelerator_reason),
-        drivers: facts
-            .drivers
-            .iter()
-            .take(DRIVERS_MAX)
-            .map(|name| bounded(name))
-            .collect(),
-        unknown: bounded_unknown(&facts.unknown),
-        ..facts.clone()
-    }
-}
-
-pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
-    unknown
-        .iter()
-        .take(UNKNOWN_LISTED_MAX)
-        .map(|text| bounded(text))
-        .collect()
 }
 
 /// Clears `oversold` if the host fits again, after a reservation has shrunk or ended.
@@ -486,13 +466,4 @@ pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<O
     state.nodes.put(node);
     state.placement_revision = state.index;
     Ok(Outcome::Done)
-}
-
-/// Truncates a text to `REASON_BYTES_MAX` at a character boundary.
-pub(crate) fn bounded(text: &str) -> String {
-    let mut end = text.len().min(REASON_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
 }

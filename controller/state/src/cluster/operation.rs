@@ -1,5 +1,5 @@
 //! Operations: work that outlives its request. Each has progress and a deadline, and can be
-//! cancelled. `moves`, `task` and `backup::job` define the work itself.
+//! cancelled. `moves`, `task`, `backup::job` and `restore` define the work itself.
 
 pub mod moves;
 pub mod task;
@@ -18,6 +18,7 @@ use crate::resource::{self, owned_resource};
 use crate::state::{Derived, State};
 use crate::storage::backup::Origin;
 use crate::storage::backup::job::{self, BackupJob};
+use crate::storage::restore;
 use crate::storage::volume;
 
 const DEADLINE_MS: u64 = 24 * 3600 * 1000;
@@ -46,6 +47,8 @@ pub enum Work {
     Backup(#[n(0)] BackupJob),
     #[n(2)]
     Task(#[n(0)] task::Task),
+    #[n(3)]
+    Restore(#[n(0)] restore::RestoreJob),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -142,14 +145,14 @@ impl Operation {
     pub fn as_move(&self) -> Option<&Move> {
         match &self.work {
             Work::Move(work) => Some(work),
-            Work::Backup(_) | Work::Task(_) => None,
+            Work::Backup(_) | Work::Task(_) | Work::Restore(_) => None,
         }
     }
 
     pub fn as_backup(&self) -> Option<&BackupJob> {
         match &self.work {
             Work::Backup(job) => Some(job),
-            Work::Move(_) | Work::Task(_) => None,
+            Work::Move(_) | Work::Task(_) | Work::Restore(_) => None,
         }
     }
 
@@ -198,6 +201,12 @@ pub fn open(state: &State) -> impl Iterator<Item = &Operation> {
 
 pub fn running(state: &State) -> impl Iterator<Item = &Operation> {
     open(state).filter(|operation| operation.is_running())
+}
+
+/// Returns the ids from `first` on that no operation has.
+pub(crate) fn free_ids(state: &State, first: OperationId) -> impl Iterator<Item = OperationId> {
+    let ids = (0..).map(move |offset| OperationId(first.0.wrapping_add(offset)));
+    ids.filter(|id| state.operations.get(id).is_none())
 }
 
 pub(crate) fn check_new(state: &State, project: ProjectId, id: OperationId) -> Result<(), Refusal> {
@@ -262,7 +271,7 @@ pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, pro
     match operation.work {
         Work::Move(_) => moves::abort(state, operation, status, problem),
         Work::Backup(_) => job::abort(state, &operation, status, problem),
-        Work::Task(_) => end(state, operation, status, problem),
+        Work::Task(_) | Work::Restore(_) => end(state, operation, status, problem),
     }
 }
 
@@ -284,6 +293,10 @@ pub(crate) fn cancel(
                 why,
             ));
         }
+        if operation.as_restore().is_some_and(|job| job.to.is_some()) {
+            let why = "is getting its restored disks already; wait for the operation";
+            return Err(Refusal::conflict(Kind::Instance, &operation.name, why));
+        }
         abort(state, operation, Status::Cancelled, "");
     }
     Ok(Outcome::Made(id.0))
@@ -301,6 +314,7 @@ pub(crate) fn fail(
         && operation
             .as_move()
             .is_none_or(|work| work.step == Step::Queued)
+        && operation.as_restore().is_none_or(|job| job.to.is_none())
     {
         abort(state, operation, Status::Failed, &problem);
     }
@@ -323,6 +337,14 @@ pub(crate) fn advance(state: &mut State) {
             Work::Move(work) => moves::obstacle(state, work),
             Work::Backup(_) => job::obstacle(state, operation),
             Work::Task(task) => task::obstacle(state, task),
+            Work::Restore(job) => {
+                match restore::result(state, operation, job) {
+                    Some(Ok(())) => end(state, operation.clone(), Status::Succeeded, ""),
+                    Some(Err(problem)) => end(state, operation.clone(), Status::Failed, &problem),
+                    None => {}
+                }
+                continue;
+            }
         };
         if let Some(problem) = problem {
             abort(state, operation.clone(), Status::Failed, problem);

@@ -20,6 +20,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::reason::Reason;
 use crate::resource;
 use crate::state::State;
+use crate::storage::displaced;
 
 /// Upper bounds on a host's facts. Those that no operator set come from the first handshake.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -234,12 +235,13 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     node.drained = true;
     node.revision = state.index;
     let name = node.facts.name.to_string();
-    let last_seen = node.last_seen;
+
     state.nodes.put(node);
     state.placement_revision = state.index;
     crate::cluster::operation::moves::forget_node(state, id);
     crate::billing::overrun::lose_host(state, id);
-    crate::storage::volume::host::forget_node(state, id, last_seen);
+    record_displaced(state, id);
+    crate::storage::volume::host::forget_node(state, id);
     drop_evictions(state, id);
     crate::network::uplink::follow_hosts(state);
     let instances: Vec<Instance> = state.instances_on(id).cloned().collect();
@@ -247,6 +249,20 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
         settle_stranded(state, instance, &name);
     }
     Ok(Outcome::Done)
+}
+
+/// Records the instances whose disks stay on a removed host.
+fn record_displaced(state: &mut State, node: NodeId) {
+    if crate::cluster::version::current(state) < crate::cluster::version::V3 {
+        return;
+    }
+    displaced::expire(state);
+    let instances = state.instances_on(node);
+    let left = instances
+        .filter(|instance| instance.keeps_disks() && instance.desired != DesiredState::Deleted);
+    for instance in Vec::from_iter(left.cloned()) {
+        displaced::record_instance(state, &instance);
+    }
 }
 
 /// Drops the host's evictions, which it will never complete.

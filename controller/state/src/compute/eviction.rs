@@ -178,6 +178,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
     owe(state, &instance);
     moves::forget_arrival(state, instance.id, command.from);
     instance.count_new_disk();
+    instance.restored = None;
     instance.epoch = PlacementEpoch(instance.epoch.0 + 1);
     instance.node = command.to;
     if instance.desired == DesiredState::Running {

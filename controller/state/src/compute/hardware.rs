@@ -260,7 +260,15 @@ pub(crate) fn is_off(instance: &Instance) -> bool {
 /// newer variables if the VM has run on it.
 pub fn boot_of(state: &State, instance: &Instance) -> Boot {
     let root = volume::root_of(state, instance.id).and_then(|volume| volume.boot.as_ref());
-    let recorded = root.or_else(|| state.images.get(&instance.image)?.spec.boot.as_ref());
+    let of_backup = || {
+        state
+            .backups
+            .get(&instance.pending_backup()?)?
+            .boot
+            .as_ref()
+    };
+    let of_image = || state.images.get(&instance.image)?.spec.boot.as_ref();
+    let recorded = root.or_else(of_backup).or_else(of_image);
     Boot {
         devices: instance.hardware().devices,
         ..recorded.cloned().unwrap_or_default()

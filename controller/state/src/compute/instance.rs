@@ -26,6 +26,7 @@ pub mod rebuild;
 pub mod resize;
 pub mod sleep;
 mod state;
+mod store;
 pub mod update;
 
 use std::collections::BTreeSet;
@@ -39,21 +40,19 @@ use nube_types::{
     ScalingGroupId, SecurityGroupId, SshKeyId, TimestampMs,
 };
 
-use crate::change_log::notify_node;
-use crate::cluster::operation::moves;
 use crate::compute::instance_type::InstanceType;
 use crate::compute::placement::HostNeeds;
 use crate::identity::project::ProjectUse;
-use crate::network::uplink::{self, Entry};
-use crate::network::{load_balancer, network, security_group};
+use crate::network::uplink::Entry;
 use crate::outcome::Kind;
 use crate::outcome::Refusal;
 use crate::reference::{OnDelete, Reference};
 use crate::resource;
 use crate::resource::owned_resource;
-use crate::state::{Derived, State};
+use crate::state::State;
 
 pub use state::{DesiredState, InstanceStage, InstanceState};
+pub(crate) use store::store;
 
 /// What happens to an instance whose host is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -67,6 +66,10 @@ pub enum HostFailurePolicy {
     /// a new disk.
     #[n(1)]
     Replace,
+    /// It runs only under a lease as long as its delay. Once that has certainly expired, it is
+    /// restored from its newest backup on another host.
+    #[n(2)]
+    Restore,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -207,6 +210,11 @@ pub struct Instance {
     /// Once it is set, it stays, because the host's journal continues from it.
     #[n(48)]
     pub sleep: Option<Box<sleep::Sleep>>,
+    /// It is set exactly for the policy [`HostFailurePolicy::Restore`].
+    #[n(49)]
+    pub failover: Option<crate::storage::restore::recovery::Failover>,
+    #[n(50)]
+    pub restored: Option<crate::storage::restore::Restored>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -220,6 +228,8 @@ fn references(instance: &Instance) -> Vec<Reference> {
                 .into_iter()
                 .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id)),
         );
+        let backup = instance.pending_backup();
+        references.extend(backup.map(|id| OnDelete::Blocks.reference_to(Kind::Backup, id.0)));
     }
     // A deleted instance keeps its port until its host has removed it.
     if instance.holds_place() {
@@ -278,6 +288,11 @@ impl Instance {
         self.hardware = (hardware != Hardware::default()).then_some(hardware);
     }
 
+    /// Returns whether its disks matter when its host is lost, unlike those of a replaceable one.
+    pub fn keeps_disks(&self) -> bool {
+        self.on_host_failure != HostFailurePolicy::Replace
+    }
+
     /// Returns whether its capacity and address are still reserved.
     pub fn holds_place(&self) -> bool {
         self.state != InstanceState::Deleted || self.host_owes_cleanup
@@ -312,183 +327,4 @@ pub(crate) fn living(
         return Err(resource::absent::<Instance>(&id));
     }
     Ok(instance)
-}
-
-/// Stores an instance and updates every derived index. All changes to instances go through here.
-pub(crate) fn store(state: &mut State, mut instance: Instance) {
-    let before = state.instances.get(&instance.id).cloned();
-    if before.as_ref() == Some(&instance) {
-        return;
-    }
-    let is_new = before.is_none();
-    if before
-        .as_ref()
-        .is_none_or(|before| before.state != instance.state)
-    {
-        instance.state_changed_at = state.time;
-    }
-    // A removed host will never confirm the cleanup.
-    instance.host_owes_cleanup &= !crate::cluster::trust::is_stranded(state, &instance);
-    instance.revision = state.index;
-    if let Some(before) = &before {
-        sleep::follow(state, before, &mut instance);
-    }
-    // Take the old record out of the indexes.
-    let needs_reindexing = !before
-        .as_ref()
-        .is_some_and(|before| Derived::indexes_alike(before, &instance));
-    if let Some(before) = &before {
-        state.derived.index_deadlines(before, false);
-        if needs_reindexing {
-            state.derived.forget_instance(before);
-        }
-    }
-    // Pass the change on to hosts, the ledger, networks, the event log and the scheduler.
-    notify_hosts(state, before.as_ref(), &instance);
-    resize::meter_disk(state, &instance);
-    note_networks(state, before.as_ref(), &instance);
-    crate::cluster::event::note_state(state, before.as_ref(), &instance);
-    let changes_room = changes_reservation(before.as_ref(), &instance);
-    if changes_room {
-        state.placement_revision = state.index;
-    }
-    let released =
-        before.as_ref().is_some_and(|before| before.holds_place()) && !instance.holds_place();
-    if released {
-        network::release(state, instance.network, instance.address);
-    }
-    // Put the new record into the indexes.
-    if is_new {
-        state.derived.owned.insert((instance.project, instance.id));
-    }
-    state.derived.index_deadlines(&instance, true);
-    if needs_reindexing {
-        state.derived.note_instance(&instance);
-    }
-    if changes_room {
-        let records = before.iter().chain([&instance]);
-        records.for_each(|record| crate::cluster::node::settle(state, record.node));
-    }
-    if let Some(before) = &before {
-        crate::cluster::node::overcommit::count_sleeper(state, before, &instance);
-    }
-    // A move that is under way reacts to the change, once the record is stored.
-    let moving = before.filter(|_| moves::of_instance(state, instance.id).is_some());
-    let moving = moving.map(|before| (before, instance.clone()));
-    state.instances.put(instance);
-    if let Some((before, after)) = moving {
-        moves::follow(state, &before, &after);
-    }
-}
-
-/// Returns whether the change affects what the instance reserves, or on which host.
-fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
-    let reservation = |record: &Instance| {
-        let is_deleted = record.state == InstanceState::Deleted;
-        let image = record.pinned.zip(Some(record.image));
-        (
-            record.holds_place(),
-            is_deleted,
-            record.node,
-            record.reserved(),
-            image,
-            record.discs(),
-            record.rescue(),
-        )
-    };
-    before.map(reservation) != Some(reservation(instance))
-}
-
-fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    // A new disk size, disc, name or key does not change the generation, but the host needs it.
-    // The same holds for the hardware and the rescue system of a VM that has failed.
-    let desired_by_host = |record: &Instance| {
-        let keys = record.key_changes.as_ref().map(|keys| keys.version);
-        let contents = (
-            record.disk,
-            keys,
-            record.discs(),
-            record.boot_drive(),
-            record.media.is_some(),
-        );
-        let boot = (record.hardware, record.rescue());
-        (
-            record.generation,
-            record.epoch,
-            record.node,
-            record.holds_place(),
-            contents,
-            boot,
-        )
-    };
-    let is_renamed = before.is_some_and(|before| before.name != instance.name);
-    if is_renamed
-        || before.is_some_and(|before| before.sleep != instance.sleep)
-        || before.map(desired_by_host) != Some(desired_by_host(instance))
-    {
-        for record in before.into_iter().chain([instance]) {
-            notify_node(state, record.node, Some(record.id));
-        }
-    }
-}
-
-/// Notes what the change means for the instance's port, its network's groups and load balancers.
-fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    let network = instance.network;
-    // These are the fields that the hosts of the network know about a port.
-    let port = |record: &Instance| {
-        let groups: Vec<_> = security_group::ids_of(record).collect();
-        let bandwidth_limit = state
-            .instance_types
-            .get(&record.instance_type)
-            .and_then(|size| size.bandwidth_mbit);
-        let port = (
-            groups,
-            record.name.clone(),
-            record.node,
-            record.epoch,
-            record.image,
-            record.mac,
-            bandwidth_limit,
-            record.behavior,
-        );
-        record.holds_place().then_some(port)
-    };
-    let old = before.and_then(port);
-    let new = port(instance);
-    if old != new {
-        network::touch_port(state, network, instance.id);
-        let [old, new] = [old, new].map(|port| port.map(|(groups, ..)| groups).unwrap_or_default());
-        // The network as a whole changes when a group gains its first port or loses its last. If
-        // the instance's groups differ, the index counts only the other ports now.
-        let counts = &state.derived.network.group_ports;
-        let is_first_or_last = |id: &SecurityGroupId| {
-            old.contains(id) != new.contains(id) && !counts.contains_key(&(*id, network))
-        };
-        let is_only_user_of_prefix = instance
-            .entry()
-            .is_some_and(|entry| !uplink::uses(state, network, entry));
-        if is_only_user_of_prefix || old.iter().chain(&new).any(is_first_or_last) {
-            network::touch(state, network);
-        }
-    }
-    if network::load_balancers(state, network).next().is_some() {
-        update_load_balancers(state, before, instance);
-    }
-}
-
-/// Passes the change on to the load balancers of the instance's network. A target's health is
-/// forgotten when it is no target any more, or runs as a new process.
-fn update_load_balancers(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    load_balancer::follow_instance(state, before, instance);
-    if before.is_some_and(|before| before.labels != instance.labels) {
-        load_balancer::forget_former_target(state, instance);
-    }
-    // After a live move, the same process goes on serving.
-    let has_moved_live = before.is_some_and(|before| before.node != instance.node)
-        && instance.state == InstanceState::Running
-        && crate::cluster::version::current(state) >= crate::cluster::version::CONTINUITY;
-    if before.is_some_and(|before| before.epoch != instance.epoch) && !has_moved_live {
-        load_balancer::forget_of_instance(state, instance.network, instance.id);
-    }
 }

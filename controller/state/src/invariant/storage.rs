@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::cluster::operation;
 use crate::cluster::operation::moves::{self, Step};
 use crate::compute::hardware;
-use crate::compute::instance::{DesiredState, HostFailurePolicy};
+use crate::compute::instance::DesiredState;
 use crate::state::State;
 use crate::storage::backup;
 use crate::storage::volume::{Backend, Phase, Volume};
@@ -85,8 +85,7 @@ fn is_placed(state: &State, volume: &Volume) -> bool {
         .is_some_and(|instance| {
             let is_on_host_or_moving =
                 volume.node == Some(instance.node) || moves::of_volume(state, volume.id).is_some();
-            let can_follow = volume.backend == Backend::Ceph
-                || instance.on_host_failure == HostFailurePolicy::Keep;
+            let can_follow = volume.backend == Backend::Ceph || instance.keeps_disks();
             is_on_host_or_moving
                 && can_follow
                 && instance.project == volume.project

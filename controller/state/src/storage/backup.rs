@@ -5,6 +5,7 @@
 //! once, to the oldest backup that has it.
 
 pub mod job;
+pub mod retention;
 pub mod schedule;
 pub mod setup;
 
@@ -139,6 +140,18 @@ pub struct Backup {
     /// Its volume was empty and had never been attached, so `content` does not apply.
     #[cbor(n(19), skip_if = "std::ops::Not::not")]
     pub is_blank: bool,
+    /// One of its files has no intact copy; see [`crate::storage::damage`].
+    #[cbor(n(20), skip_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
+    /// A recovery has used it, so no schedule deletes it until the project has acknowledged that.
+    #[cbor(n(21), skip_if = "std::ops::Not::not")]
+    pub is_held: bool,
+    /// For a backup from a dirty bitmap, the time at which the disk was last read in full.
+    #[n(22)]
+    pub full_read_at: Option<TimestampMs>,
+    /// A later full read has found changes that the disk's dirty bitmap had missed.
+    #[cbor(n(23), skip_if = "std::ops::Not::not")]
+    pub is_suspect: bool,
 }
 
 owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);
@@ -159,6 +172,19 @@ fn takes(backup: &Backup) -> Option<ProjectUse> {
 impl Backup {
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         std::iter::once(&self.index).chain(&self.packs)
+    }
+
+    /// Returns whether a restore may choose it by itself.
+    pub fn is_trusted(&self) -> bool {
+        !self.is_damaged && !self.is_suspect
+    }
+
+    /// Returns it as the initial contents of a volume, which are `None` for a blank one.
+    pub(crate) fn as_source(&self) -> Option<volume::Source> {
+        (!self.is_blank).then(|| volume::Source::Backup {
+            index: self.index.clone(),
+            packs: self.packs.clone(),
+        })
     }
 }
 
@@ -210,16 +236,16 @@ fn unseen<'a>(files: impl Iterator<Item = &'a Blob>, seen: &mut BTreeSet<[u8; 32
 }
 
 /// Meters the backups of one disk after some were added or removed. Call it once per entry.
-fn meter(state: &mut State, project: ProjectId, origin: Origin) {
+pub(crate) fn meter(state: &mut State, project: ProjectId, origin: Origin) {
     state.derived.files.touched.insert(project);
     let mut seen = BTreeSet::new();
     let backups = of_origin(state, project, origin).into_iter();
     let sizes = backups.map(|backup| {
-        (
-            backup.id,
-            backup.stored,
-            unseen(backup.blobs(), &mut seen).max(Mib(1)),
-        )
+        let stored = match backup.is_damaged {
+            true => Mib(0),
+            false => unseen(backup.blobs(), &mut seen).max(Mib(1)),
+        };
+        (backup.id, backup.stored, stored)
     });
     for (id, before, stored) in sizes.collect::<Vec<_>>() {
         if before != stored {
@@ -229,7 +255,10 @@ fn meter(state: &mut State, project: ProjectId, origin: Origin) {
                 backup.revision = index;
             });
         }
-        usage::hold(state, id, project, nube_billing::SNAPSHOT, stored.0);
+        match stored {
+            Mib(0) => usage::close(state, id, state.time, EndReason::Failed),
+            Mib(size) => usage::hold(state, id, project, nube_billing::SNAPSHOT, size),
+        }
     }
 }
 
@@ -254,9 +283,45 @@ pub(crate) fn delete(
     id: BackupId,
 ) -> Result<Outcome, Refusal> {
     let backup = resource::owned::<Backup>(state, project, &id)?.clone();
+    crate::reference::check_unused(state, &backup)?;
     remove(state, &backup);
     meter(state, project, backup.origin);
     Ok(Outcome::Done)
+}
+
+/// Keeps a backup that a recovery has used from its schedule.
+pub(crate) fn hold(state: &mut State, id: BackupId) {
+    set_held(state, id, true);
+}
+
+fn set_held(state: &mut State, id: BackupId, is_held: bool) {
+    let backup = state
+        .backups
+        .get(&id)
+        .filter(|backup| backup.is_held != is_held);
+    if let Some(mut backup) = backup.cloned() {
+        backup.is_held = is_held;
+        backup.revision = state.index;
+        state.backups.put(backup);
+    }
+}
+
+/// Leaves a held backup, and those of the volumes that were copied with it, to their schedule.
+pub(crate) fn acknowledge(
+    state: &mut State,
+    project: ProjectId,
+    id: BackupId,
+) -> Result<Outcome, Refusal> {
+    let backup = resource::owned::<Backup>(state, project, &id)?;
+    let parts = backup.setup.iter().flat_map(|setup| setup.parts());
+    for id in Vec::from_iter(parts.chain([id])) {
+        set_held(state, id, false);
+    }
+    Ok(Outcome::Made(id.0))
+}
+
+pub(crate) fn note_acknowledge(state: &State, project: ProjectId, id: BackupId) -> Note {
+    Note::about::<Backup>("backup.acknowledge", state, &id).in_project(project)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: BackupId) -> Note {

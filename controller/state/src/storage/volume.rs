@@ -17,6 +17,7 @@ pub mod bound;
 pub mod change;
 pub mod host;
 mod index;
+pub mod refill;
 
 use imbl::OrdSet;
 use minicbor::{Decode, Encode};
@@ -190,6 +191,14 @@ pub struct Volume {
     /// The instance whose launch created and bound it, until its owner releases or attaches it.
     #[n(24)]
     pub created_for: Option<InstanceId>,
+    /// This number increases each time that the volume gets new contents; see [`refill`].
+    #[n(25)]
+    pub refill: Option<u64>,
+    /// Its attachment when its host was removed, which a restore of that instance makes again.
+    #[n(26)]
+    pub former_attachment: Option<Attachment>,
+    #[n(27)]
+    pub displaced: Option<crate::storage::displaced::DisplacedFrom>,
 }
 
 owned_resource!(Volume, VolumeId, by_name: by_name, takes: takes, refers: references);
@@ -213,6 +222,52 @@ fn takes(volume: &Volume) -> Option<ProjectUse> {
 }
 
 impl Volume {
+    /// Returns a new volume that has neither contents nor limits.
+    pub(crate) fn empty(
+        state: &State,
+        id: VolumeId,
+        project: ProjectId,
+        name: Name,
+        size: Mib,
+        backend: Backend,
+    ) -> Self {
+        Self {
+            id,
+            project,
+            name,
+            size,
+            backend,
+            content: None,
+            source: None,
+            image: None,
+            boot: None,
+            awaits_start: false,
+            is_filled: false,
+            node: None,
+            attachment: None,
+            generation: 0,
+            applied_generation: 0,
+            writer: 0,
+            problem: String::new(),
+            abandoned: String::new(),
+            iops: 0,
+            mib_per_s: 0,
+            is_lost: false,
+            created_at: state.time,
+            revision: state.index,
+            fate: None,
+            created_for: None,
+            refill: None,
+            former_attachment: None,
+            displaced: None,
+        }
+    }
+
+    /// Returns its attachment, or the one that it had when its host was removed.
+    pub fn last_attachment(&self) -> Option<&Attachment> {
+        self.attachment.as_ref().or(self.former_attachment.as_ref())
+    }
+
     /// Returns the space that the volume takes on its host.
     pub fn local_size(&self) -> Mib {
         match self.backend {

@@ -2,5 +2,6 @@
 
 pub mod backup;
 pub mod image;
+pub mod restore;
 pub mod snapshot;
 pub mod volume;

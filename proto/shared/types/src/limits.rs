@@ -259,7 +259,12 @@ pub const LEASE_DRIFT_PERCENT: u64 = 1;
 pub const LEASE_SLACK_MS: u64 = 1_000;
 /// How long after its last grant the leader must wait until the lease has certainly
 /// ended.
-pub const LEASE_WAIT_MS: u64 = LEASE_MS * (100 + LEASE_DRIFT_PERCENT) / 100 + LEASE_SLACK_MS;
+pub const LEASE_WAIT_MS: u64 = lease_wait_ms(LEASE_MS);
+
+/// Returns [`LEASE_WAIT_MS`] for a lease of any length.
+pub const fn lease_wait_ms(lease_ms: u64) -> u64 {
+    lease_ms * (100 + LEASE_DRIFT_PERCENT) / 100 + LEASE_SLACK_MS
+}
 
 /// Volumes of one instance besides a root volume: a VM has this many spare PCI ports.
 pub const VOLUMES_PER_INSTANCE_MAX: u8 = 4;
@@ -272,9 +277,15 @@ pub const VOLUME_IOPS: u32 = 3_000;
 pub const VOLUME_MIB_PER_S: u32 = 125;
 /// Every backup keeps a list of its files in the replicated state.
 pub const BACKUPS_PER_PROJECT_MAX: usize = 5_000;
-/// A smaller interval would keep a host busy with reading one disk.
-pub const BACKUP_EVERY_S: std::ops::RangeInclusive<u64> = 15 * 60..=366 * 86_400;
+/// Each backup freezes its guest briefly and adds a file, so a smaller interval would cost too much.
+pub const BACKUP_EVERY_S: std::ops::RangeInclusive<u64> = 5 * 60..=366 * 86_400;
+/// The limit applies to each of a schedule's four counts.
 pub const BACKUPS_KEPT_MAX: u32 = 100;
+/// How long a host may be silent before its instances with the policy `restore` go elsewhere. A
+/// shorter delay would kill guests during a leader election.
+pub const RESTORE_DELAY_S: std::ops::RangeInclusive<u32> = 30..=86_400;
+/// The default delay outlasts the reboot of a server with slow firmware.
+pub const RESTORE_DELAY_DEFAULT_S: u32 = 600;
 /// Running operations that a project may ask for.
 pub const OPERATIONS_PER_PROJECT_MAX: usize = 16;
 /// Moves that one host sends or receives at a time. More would share the same link and disk.

@@ -7,6 +7,8 @@ pub mod full_disk;
 pub mod image_build;
 pub mod images;
 pub mod packed;
+pub mod recovery;
+pub mod restore;
 pub mod slow_link;
 pub mod snapshot;
 pub mod volumes;

@@ -34,6 +34,10 @@ impl Daemon {
         }
     }
 
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     pub fn log(&self) -> &Path {
         &self.log
     }

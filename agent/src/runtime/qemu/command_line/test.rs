@@ -50,6 +50,8 @@ fn spec() -> GuestSpec {
         user_data: HOSTILE.as_bytes().to_vec(),
         ssh_host_private_key: format!("key {HOSTILE}"),
         leased: false,
+        lease_extension_ms: 0,
+        backup_index: None,
         metadata_only: false,
         cold: false,
         without_token: false,

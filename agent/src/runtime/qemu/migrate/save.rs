@@ -113,6 +113,8 @@ impl Saved {
                 iops,
                 mib_per_s,
                 destroy: false,
+                refill: None,
+                displaced: None,
             })
         })
     }

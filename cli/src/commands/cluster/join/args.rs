@@ -47,4 +47,8 @@ pub struct Join {
     /// Nodes only: failure domain. [default: default]
     #[arg(long, value_name = "ZONE", conflicts_with = "controller-role")]
     pub zone: Option<String>,
+    /// Nodes only: replace the key of a host that has joined before, and keep its settings and disks.
+/// If it was removed, its disks become volumes of their projects.
+#[arg(long, conflicts_with_all = ["controller-role", "zone"])]
+    pub again: bool,
 }

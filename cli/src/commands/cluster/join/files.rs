@@ -146,6 +146,7 @@ mod test {
 
     fn args(address: Option<&str>) -> Join {
         Join {
+            again: false,
             token: String::new(),
             controllers: vec!["c1:7000".to_owned()],
             address: address.map(str::to_owned),

@@ -3,6 +3,7 @@
 use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
 
+use super::again::enroll_again;
 use super::{Token, describe_member, enroll, json};
 use crate::commands::App;
 use crate::commands::cluster::join::args::Join;
@@ -18,11 +19,11 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
         refuse_another_cluster(service, token)?;
     }
     let unit = service.unit();
-    if service.is_configured() {
+    if service.is_configured() && !args.again {
         service.start()?;
         let value = serde_json::json!({ "config": service.config(), "start": "" });
         return app.output.value(&value, |_| {
-            format!("This host has joined already; {unit} runs.\n")
+            format!("This host has joined already; {unit} runs. If it was removed, add --again.\n")
         });
     }
     // Check the host before the one-time token is used.
@@ -34,7 +35,19 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
     if service == Service::Controller {
         args.image_dir.get_or_insert("../images".to_owned());
     }
-    let (answer, config) = enroll(app, &service.dir(), &args, token).await?;
+    let (answer, config) = match args.again {
+        true => {
+            enroll_again(
+                app,
+                &service.dir(),
+                &args,
+                token,
+                system::stop_agent,
+            )
+            .await?
+        }
+        false => enroll(app, &service.dir(), &args, token).await?,
+    };
     service.start()?;
     warnings.iter().for_each(system::warn);
     let text = format!("Joined as {}; {unit} runs.\n", describe_member(&answer));

@@ -44,8 +44,8 @@ pub enum Node {
     /// Remove a node permanently. Its disks are lost and its key is revoked.
     ///
     /// Instances launched with `--on-host-failure replace` start again on other hosts. All others
-    /// become `failed` and are not billed after the node's last heartbeat. Requires the cluster
-    /// admin role.
+    /// become `failed` and are not billed after the node's last heartbeat; `node recover` restores
+    /// them instead. Requires the cluster admin role.
     #[command(visible_alias = "rm")]
     Remove {
         /// Name or id.
@@ -57,6 +57,7 @@ pub enum Node {
         #[command(flatten)]
         confirm: crate::args::Confirm,
     },
+    Recover(crate::commands::storage::restore::Recover),
     /// Stop placing new instances on a node. Existing instances keep running.
     #[command(after_help = "Example: cloudctl node drain node-1 --evacuate")]
     Drain {

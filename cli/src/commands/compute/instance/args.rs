@@ -94,12 +94,8 @@ pub struct Launch {
     #[arg(long, value_enum, default_value_t)]
     pub strategy: Strategy,
 
-    /// What to do if the host is lost. keep waits for the host and its disk. replace starts the
-    /// instance on another host with the same name, address and host key, but with a NEW disk from
-    /// the image: all data on the old disk is lost.
-    #[arg(long, value_enum, default_value_t)]
-    pub on_host_failure: OnHostFailure,
-
+    #[command(flatten)]
+    pub host_failure: crate::commands::compute::host_failure::HostFailure,
     /// Only show the price, the remaining quota and the placement. Exits with 6 if the launch would
     /// fail for lack of capacity or quota.
     #[arg(long)]
@@ -310,15 +306,6 @@ pub enum Restart {
     OnFailure,
     /// Always restart.
     Always,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub enum OnHostFailure {
-    /// Wait for the host and keep the disk.
-    #[default]
-    Keep,
-    /// Start on another host with a new disk.
-    Replace,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]

@@ -16,7 +16,7 @@ pub enum Backup {
     /// Back up an instance's root disk, or a volume.
     ///
     /// The instance keeps running. Only data that the disk's last backup lacks is uploaded.
-    /// `cloudctl launch --backup` restores an instance. For the cluster's own state, see `cloudctl
+    /// `cloudctl restore` restores an instance. For the cluster's own state, see `cloudctl
     /// cluster backup`.
     #[command(group = one_source(), after_help = "Examples:
   cloudctl backup create web --all-disks
@@ -29,6 +29,9 @@ pub enum Backup {
         /// Also back up the instance's volumes, at the same instant.
         #[arg(long, conflicts_with = "volume")]
         all_disks: bool,
+        /// Read the whole disk, and compare it with a VM's record of changed blocks.
+        #[arg(long)]
+        full: bool,
     },
     /// List backups, oldest first.
     #[command(visible_alias = "ls")]
@@ -40,8 +43,10 @@ pub enum Backup {
     },
     /// Show one backup.
     Show(Named),
-    /// Read a whole backup from the object store, and check it.
+    /// Check every controller's copy of a backup, and repair a bad copy from a good one.
     Verify(Named),
+    /// Let the schedule delete a backup that a recovery has used.
+    Acknowledge(Named),
     /// Create a new volume from a backup.
     ///
     /// Then attach the volume, or boot from it with `launch --boot-volume`. The data is copied at
@@ -65,17 +70,17 @@ pub enum Backup {
     ///
     /// Replaces the disk's earlier schedule.
     #[command(group = one_source())]
-    #[command(after_help = "Example: cloudctl backup schedule web --every 1d --keep 7")]
+    #[command(after_help = "Examples:
+  cloudctl backup schedule web --every 1d --keep 7
+  cloudctl backup schedule db --every 5m --keep 12 --keep-hourly 24 --keep-daily 7 --all-disks")]
     Schedule {
         #[command(flatten)]
         source: Source,
-        /// Time between backups, 15m to 366d.
+        /// Time between backups, 5m to 366d.
         #[arg(long, value_name = "TIME", value_parser = parse_interval)]
         every: u64,
-        /// How many scheduled backups are kept, 1 to 100. Older ones are deleted.
-        #[arg(long, value_name = "N")]
-        #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(BACKUPS_KEPT_MAX)))]
-        keep: u32,
+        #[command(flatten)]
+        keep: Keep,
         /// Also back up the instance's volumes, at the same instant.
         #[arg(long, conflicts_with = "volume")]
         all_disks: bool,
@@ -120,6 +125,28 @@ pub struct Take {
     pub name: Option<String>,
     #[command(flatten)]
     pub wait: Wait,
+}
+
+// No doc comment: clap would show it instead of the command's help.
+#[derive(Debug, Args)]
+#[group(id = "retention", required = true, multiple = true)]
+pub struct Keep {
+    /// Keep this many of the newest scheduled backups, 1 to 100. Default with another --keep flag: 1.
+    #[arg(long, value_name = "N", value_parser = kept_count())]
+    pub keep: Option<u32>,
+    /// Also keep the newest backup of each of the last N hours, 1 to 100.
+    #[arg(long, value_name = "N", value_parser = kept_count())]
+    pub keep_hourly: Option<u32>,
+    /// Also keep the newest backup of each of the last N days in UTC, 1 to 100.
+    #[arg(long, value_name = "N", value_parser = kept_count())]
+    pub keep_daily: Option<u32>,
+    /// Also keep the newest backup of each of the last N weeks, 1 to 100.
+    #[arg(long, value_name = "N", value_parser = kept_count())]
+    pub keep_weekly: Option<u32>,
+}
+
+fn kept_count() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=i64::from(BACKUPS_KEPT_MAX))
 }
 
 fn one_source() -> ArgGroup {

@@ -99,8 +99,10 @@ fn record(
 ) -> Result<NewRecord, Status> {
     let id = new.id;
     let project = network.project;
-    if held.has_root_volume {
-        let why = "boots from a volume; discard it, and adopt that volume";
+    let root = held.root_volume_id.parse().ok();
+    if held.has_root_volume && root.is_none() {
+        let why =
+            "boots from a volume; upgrade its host's agent, or discard it and adopt that volume";
         return Err(refuse(id, why));
     }
     let size = size(state, image, held).map_err(|why| refuse(id, &why))?;
@@ -147,6 +149,7 @@ fn record(
         sleep_policy: None,
     };
     Ok(NewRecord {
+        root,
         launch,
         mtu: Some(held.mtu)
             .filter(|mtu| *mtu != nube_types::limits::GUEST_MTU && MTU_RANGE.contains(mtu)),

@@ -14,7 +14,8 @@ use nube_state::command::RegisterImage;
 use nube_state::compute::hardware;
 use nube_state::storage::image;
 use nube_state::storage::image::Firmware;
-use nube_state::storage::volume::{Backend, attach};
+use nube_state::storage::volume::Backend;
+use nube_state::storage::{restore, volume};
 use nube_state::{Blob, Command, DiskFormat, Image, Instance, State};
 use nube_types::ImageId;
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
@@ -74,7 +75,10 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     let source = check(state, &instance)?;
     change.end_dry_run()?;
     let caller = permit.caller();
+    // A VM's root volume has all of the image's data, so it has no layer to copy.
+    let is_flat = !source.is_for_containers() && volume::root_of(state, instance.id).is_some();
     let is_layer = incremental
+        && !is_flat
         && source.spec.disk_format != DiskFormat::Cd
         && version::current(state) >= 1
         && state
@@ -140,7 +144,13 @@ pub(in crate::api) async fn of_disk<T: Sync>(
 
 /// Fails before the copy if the operation cannot succeed.
 fn check(state: &State, instance: &Instance) -> Result<Image, Status> {
-    attach::check_own_disk(state, instance).map_err(|refusal| status::from_refusal(&refusal))?;
+    let is_copyable = match version::current(state) >= version::V3 {
+        true if volume::root_of(state, instance.id).is_some() => {
+            restore::check_host(state, instance)
+        }
+        _ => volume::attach::check_own_disk(state, instance),
+    };
+    is_copyable.map_err(|refusal| status::from_refusal(&refusal))?;
     let node = state.nodes.get(&instance.node);
     if !node.is_some_and(|node| node.reachable) {
         let text = format!(

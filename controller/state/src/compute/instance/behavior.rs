@@ -52,7 +52,7 @@ impl Behavior {
 
 impl super::Instance {
     /// Cancels the deletion that a power-off has scheduled, as the owner uses the instance again.
-    pub(super) fn keep_after_shutdown(&mut self, now: TimestampMs) {
+    pub(crate) fn keep_after_shutdown(&mut self, now: TimestampMs) {
         let deletes_on_shutdown = self
             .behavior
             .is_some_and(|behavior| behavior.delete_on_shutdown == Some(true));

@@ -85,6 +85,9 @@ pub struct LaunchOptions {
     pub without_public_ipv6: bool,
     #[n(6)]
     pub behavior: Option<super::behavior::Behavior>,
+    /// The delay of the policy `Restore`, or `None` for the default.
+    #[n(7)]
+    pub restore_delay_s: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

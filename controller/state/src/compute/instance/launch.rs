@@ -7,6 +7,7 @@ use nube_types::hardware::Devices;
 use nube_types::limits::{INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX};
 use nube_types::{Name, NetworkId, NodeId, PlacementEpoch, ScalingGroupId};
 
+use crate::HostFailurePolicy;
 use crate::billing::{budget, traffic};
 use crate::cluster::node::NodeUse;
 use crate::command::{LaunchInstances, NewInstance};
@@ -23,6 +24,7 @@ use crate::resource;
 use crate::state::State;
 use crate::storage::image::{self, Image};
 use crate::storage::kept;
+use crate::storage::restore::{self, recovery::Failover};
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
     launch_into(state, command, None, false)
@@ -77,6 +79,7 @@ fn create(
     let authorized_keys = check_keys(state, command)?;
     let options = command.options.unwrap_or_default();
     update::check_lifetime(options.protected, options.expires_at)?;
+    let failover = Failover::for_policy(command.on_host_failure, options.restore_delay_s)?;
     check_names(state, command)?;
     let devices = devices(command, &image);
     hardware::check_image(&image, devices)?;
@@ -98,6 +101,7 @@ fn create(
     for (new, address) in command.instances.iter().zip(addresses) {
         let mut instance = new_record(state, command, new, &image, &size);
         instance.scaling_group = group;
+        instance.failover = failover;
         if !image.is_for_containers() {
             instance.set_hardware(hardware::at_launch(state, new.node, devices));
         }
@@ -306,6 +310,10 @@ fn check_places(
         if let Some(why) = hardware::why_unsuitable(node, hardware::oldest(devices)) {
             return Err(stale(why.to_owned()));
         }
+        if command.on_host_failure == HostFailurePolicy::Restore && !restore::is_supported_by(node)
+        {
+            return Err(stale("its agent is older than 0.4.0".to_owned()));
+        }
         // The image is reserved once per host, however many instances go there.
         let used = used.entry(new.node).or_insert_with(|| {
             let mut used = state.node_use(new.node);
@@ -382,5 +390,7 @@ fn new_record(
         sleep: command.sleep_policy.clone().map(super::sleep::Sleep::with),
         mtu: uplink::current(state).guest_mtu,
         public_ipv6: None,
+        failover: None,
+        restored: None,
     }
 }

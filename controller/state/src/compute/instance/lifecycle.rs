@@ -10,6 +10,7 @@ use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, Inst
 use crate::reason::Reason;
 use crate::reference;
 use crate::state::State;
+use crate::storage::volume::attach::ATTACH_MS;
 
 /// The limit bounds the work of one tick; the next tick does the rest.
 const AT_ONCE: usize = 1_000;
@@ -143,6 +144,11 @@ fn is_overdue(state: &State, instance: &Instance) -> bool {
         return false;
     };
     if !has_expired(instance.state_changed_at.max(node.reachable_since)) {
+        return false;
+    }
+    let is_filling =
+        instance.pending_backup().is_some() && instance.desired == DesiredState::Running;
+    if is_filling && state.time.since_ms(instance.state_changed_at) < ATTACH_MS {
         return false;
     }
     // The deadline of a start also counts from when the last of its volumes became ready.

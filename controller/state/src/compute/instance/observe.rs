@@ -105,6 +105,9 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     let applied = observed.applied_generation.min(instance.generation);
     instance.applied_generation = instance.applied_generation.max(applied);
     let current = observed.applied_generation >= instance.generation;
+    if let Some(restored) = &mut instance.restored {
+        restored.is_pending &= observed.state != InstanceState::Running;
+    }
     match instance.desired {
         DesiredState::Deleted => observe_deleting(instance, observed),
         DesiredState::Stopped if current => observe_stopping(instance, observed, owed),

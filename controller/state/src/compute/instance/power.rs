@@ -8,9 +8,7 @@ use crate::billing::{budget, ledger, overrun};
 use crate::cluster::operation::moves;
 use crate::cluster::{trust, version};
 use crate::command::{ChangeInstance, PowerAction};
-use crate::compute::instance::{
-    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
-};
+use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
 use crate::network::{address, load_balancer};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
@@ -34,13 +32,11 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
         _ if instance.desired == DesiredState::Deleted => {
             return Err(resource::absent::<Instance>(id));
         }
-        _ if instance.on_host_failure == HostFailurePolicy::Keep
-            && trust::is_stranded(state, &instance) =>
-        {
+        _ if instance.keeps_disks() && trust::is_stranded(state, &instance) => {
             return Err(Refusal::WrongState {
                 name: instance.name,
                 state: "lost with its host".to_owned(),
-                advice: "delete it and launch another".to_owned(),
+                advice: instance::rebuild::advice_after_loss(state, "delete it and launch another"),
             });
         }
         PowerAction::Start => {
@@ -101,8 +97,7 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
 /// Stops an instance for a spending limit or a suspension. One that was lost with its host is left
 /// alone, so that it keeps that reason.
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
-    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
-    if !waits_for_host || !trust::is_stranded(state, &instance) {
+    if !instance.keeps_disks() || !trust::is_stranded(state, &instance) {
         let reason =
             match crate::billing::account::get_or_default(state, instance.project).suspension {
                 Some(_) => Reason::Suspended,

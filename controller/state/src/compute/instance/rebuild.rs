@@ -4,7 +4,6 @@
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
-use nube_types::hardware::Hardware;
 use nube_types::{ImageId, InstanceId, Mib, PlacementEpoch, ProjectId};
 
 use crate::billing::{ledger, overrun, usage};
@@ -13,13 +12,13 @@ use crate::cluster::operation::moves;
 use crate::cluster::{trust, version};
 use crate::compute::hardware;
 use crate::compute::instance::{
-    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, pinned,
-    resize, update,
+    self, DesiredState, Instance, InstanceStage, InstanceState, keys, pinned, resize, update,
 };
 use crate::outcome::{Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
 use crate::storage::image::{DiskFormat, Image};
+use crate::storage::restore;
 use crate::storage::{kept, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -74,7 +73,16 @@ pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Ou
     replace_disk(state, instance, command.image, "launch another one")
 }
 
-/// Gives the instance a new disk. `advice` ends the refusal if it cannot get one.
+/// Returns the next step for an instance that was lost with its host. Before cluster version 3,
+/// that is `without_restore`.
+pub(crate) fn advice_after_loss(state: &State, without_restore: &str) -> String {
+    match version::current(state) >= version::V3 {
+        true => "bring it back with `cloudctl restore`, or delete it".to_owned(),
+        false => without_restore.to_owned(),
+    }
+}
+
+/// Gives the instance a new root disk from an image. `advice` ends the refusal of a lost one.
 pub(crate) fn replace_disk(
     state: &mut State,
     mut instance: Instance,
@@ -83,46 +91,83 @@ pub(crate) fn replace_disk(
 ) -> Result<Outcome, Refusal> {
     update::check_unprotected(&instance)?;
     moves::check_still(state, &instance)?;
-    volume::attach::check_own_disk(state, &instance)?;
-    let refuse = |state: &str| Refusal::WrongState {
-        name: instance.name.clone(),
-        state: state.to_owned(),
-        advice: advice.to_owned(),
-    };
-    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
-    if waits_for_host && trust::is_stranded(state, &instance) {
-        return Err(refuse("lost with its host"));
+    let root_volume = volume::root_of(state, instance.id).cloned();
+    if version::current(state) < version::V3 {
+        volume::attach::check_own_disk(state, &instance)?;
+    } else if root_volume.is_some() {
+        restore::check_host(state, &instance)?;
     }
-    let epoch = instance.epoch.0.checked_add(1);
-    let epoch = epoch.ok_or_else(|| refuse("at its last placement"))?;
+    if restore::recovery::is_lost(state, &instance) {
+        return Err(Refusal::WrongState {
+            name: instance.name,
+            state: "lost with its host".to_owned(),
+            advice: advice_after_loss(state, advice),
+        });
+    }
+
     let before = instance.clone();
     if let Some(image) = state.images.get(&image) {
         instance.user.clone_from(&image.spec.user);
         // As after a launch, the disk is at least as large as the image.
-        instance.disk = instance.disk.max(image.disk_min());
+        if root_volume.is_none() {
+            instance.disk = instance.disk.max(image.disk_min());
+        }
         // The owner may have chosen the devices because the image names none.
         let keeps_devices = image.id == instance.image && image.devices().is_default();
         let mut wanted = instance.hardware();
         if !keeps_devices {
-            wanted = Hardware {
-                devices: image.devices(),
-                ..wanted
-            };
+            wanted.devices = image.devices();
         }
         hardware::set(state, &mut instance, image, wanted)?;
     }
-    // The new disk and its image must fit the quota, the ledger and the host.
-    resize::check_room(state, &before, &instance)?;
-    ledger::check_room(state, instance.project)?;
-    kept::admit(state, instance.project, Some(image))?;
     instance.image = image;
-    instance.pinned = pinned::size(state, image);
-    check_image_fits(state, &before, &instance)?;
-    // End the old run, and start a new placement on the same host.
+    instance.restored = None;
+
+    state.atomically(|state| {
+        renew_placement(state, &before, instance.clone())?;
+        if let Some(root) = root_volume {
+            volume::refill::from_image(state, root, &instance)?;
+        }
+        Ok(Outcome::Instances(vec![instance.id]))
+    })
+}
+
+/// Stores an instance that has a new disk or image, in a new placement on the same host.
+pub(crate) fn renew_placement(
+    state: &mut State,
+    before: &Instance,
+    mut instance: Instance,
+) -> Result<(), Refusal> {
+    // The new disk and its image must fit the quota, the ledger and the host.
+    resize::check_room(state, before, &instance)?;
+    ledger::check_room(state, instance.project)?;
+    kept::admit(state, instance.project, Some(instance.image))?;
+    instance.pinned = pinned::size(state, instance.image);
+    check_image_fits(state, before, &instance)?;
+    start_placement(state, &mut instance)?;
+
     match version::current(state) >= version::ACCOUNTING {
-        true => overrun::begin(state, &before, EndReason::Stopped),
+        true => overrun::begin(state, before, EndReason::Stopped),
         false => usage::close(state, instance.id, state.time, EndReason::Stopped),
     }
+    if trust::is_stranded(state, &instance) && trust::is_owed(state, &instance) {
+        instance::lifecycle::conclude_stop(&mut instance);
+    }
+    instance::store(state, instance);
+    Ok(())
+}
+
+/// Raises the instance's placement epoch, which makes its host start from a new disk.
+pub(crate) fn start_placement(state: &State, instance: &mut Instance) -> Result<(), Refusal> {
+    let epoch = instance
+        .epoch
+        .0
+        .checked_add(1)
+        .ok_or_else(|| Refusal::WrongState {
+            name: instance.name.clone(),
+            state: "at its last placement".to_owned(),
+            advice: "launch another one".to_owned(),
+        })?;
     if let Some(media) = &mut instance.media {
         media.rescue = None;
     }
@@ -139,12 +184,7 @@ pub(crate) fn replace_disk(
         instance.state_changed_at = state.time;
         instance.reason.clear();
     }
-    if trust::is_stranded(state, &instance) && trust::is_owed(state, &instance) {
-        instance::lifecycle::conclude_stop(&mut instance);
-    }
-    let id = instance.id;
-    instance::store(state, instance);
-    Ok(Outcome::Instances(vec![id]))
+    Ok(())
 }
 
 /// Refuses if the host must fetch the new image, and has no space for it and the larger disk.

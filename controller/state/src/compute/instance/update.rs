@@ -8,6 +8,7 @@ use crate::compute::hardware;
 use crate::compute::instance::{self, Instance, InstanceState, keys};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
+use crate::storage::restore::recovery;
 use crate::{SshKey, resource};
 
 /// After a restore, no instance expires for this long.
@@ -48,6 +49,11 @@ pub struct UpdateInstance {
     pub behavior: Option<super::behavior::Behavior>,
     #[n(12)]
     pub sleep_policy: Option<nube_types::sleep::Policy>,
+    /// Only a stopped instance accepts this and the next field.
+    #[n(13)]
+    pub on_host_failure: Option<instance::HostFailurePolicy>,
+    #[n(14)]
+    pub restore_delay_s: Option<u32>,
 }
 
 pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outcome, Refusal> {
@@ -94,6 +100,8 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
         let policy = &mut instance.sleep.get_or_insert_default().policy;
         *policy = new.over(std::mem::take(policy));
     }
+    let policy = command.on_host_failure.unwrap_or(instance.on_host_failure);
+    recovery::change_policy(state, &mut instance, policy, command.restore_delay_s)?;
     keys::change(state, &mut instance, command)?;
     instance::store(state, instance);
     hardware::remember(state, command.instance);
@@ -145,6 +153,9 @@ pub(crate) fn note(state: &State, command: &UpdateInstance) -> Note {
     parts.extend(command.behavior.unwrap_or_default().changes());
     if command.sleep_policy.is_some() {
         parts.push("sleep policy".to_owned());
+    }
+    if command.on_host_failure.is_some() || command.restore_delay_s.is_some() {
+        parts.push("host failure policy".to_owned());
     }
     let changed = command.hardware.and(state.instances.get(&command.instance));
     parts.extend(changed.map(Instance::hardware).map(|hardware| {

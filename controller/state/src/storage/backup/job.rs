@@ -16,11 +16,12 @@ use crate::cluster::event::Note;
 use crate::cluster::operation::{self, Operation, Status, Work};
 use crate::cluster::trust;
 use crate::compute::hardware::{self, Boot};
-use crate::compute::instance::{self, HostFailurePolicy};
+use crate::compute::instance::{self};
 use crate::identity::project;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
+use crate::storage::damage;
 use crate::storage::image::{Blob, DiskUse, Image};
 use crate::storage::volume::{self, Content, Volume};
 use crate::storage::{backup, released};
@@ -49,6 +50,9 @@ pub struct BackupJob {
     /// The operation for the root disk, which the leader carries this one out with.
     #[n(5)]
     pub part_of: Option<OperationId>,
+    /// See [`StartBackup::reads_all`].
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub reads_all: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -70,6 +74,12 @@ pub struct Files {
     /// What the disk booted with when it was copied; `None` if that is what its image says.
     #[n(6)]
     pub boot: Option<Boot>,
+    /// The host has read only what the disk's dirty bitmap lists.
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub is_from_bitmap: bool,
+    /// The host has read the whole disk, and found changes that the dirty bitmap lacks.
+    #[cbor(n(8), skip_if = "std::ops::Not::not")]
+    pub contradicts_bitmap: bool,
 }
 
 impl Files {
@@ -98,6 +108,9 @@ pub struct StartBackup {
     /// If `origin` is an instance's root disk, its volumes are backed up too.
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub all_disks: bool,
+    /// The host reads the whole disk, and compares it with what a dirty bitmap would have given.
+    #[cbor(n(5), skip_if = "std::ops::Not::not")]
+    pub reads_all: bool,
 }
 
 /// The disk that a backup copies.
@@ -116,9 +129,7 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
         Origin::Instance(id) => {
             let instance = instance::living(state, project, id)?;
             volume::attach::check_own_disk(state, instance)?;
-            if instance.on_host_failure == HostFailurePolicy::Keep
-                && trust::is_stranded(state, instance)
-            {
+            if instance.keeps_disks() && trust::is_stranded(state, instance) {
                 return Err(lost_with_host(&instance.name));
             }
             Ok(Disk {
@@ -136,6 +147,8 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
                 // An unused volume is backed up as a blank disk. Any other must have been filled.
                 content: match unused(state, origin) {
                     Some(_) => volume.content.or(Some(Content::Block)),
+                    // A backup that began before a refill has copied the earlier contents.
+                    None if volume.refill.is_some() => volume.content,
                     None => volume.content.filter(|_| volume.is_filled),
                 },
                 image: volume.image,
@@ -275,10 +288,20 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
     if job.files.is_none_or(|files| files.index != index) || job.part_of.is_some() {
         return Err(unannounced());
     }
-    let operations = together(state, &operation).into_iter();
-    let results = operations.map(|operation| build_backup(state, operation.id));
+    let operations = together(state, &operation);
+    let contradicted = operations.iter().filter(|operation| {
+        let files = operation.as_backup().and_then(|job| job.files.as_ref());
+        files.is_some_and(|files| files.contradicts_bitmap)
+    });
+    let contradicted: Vec<Origin> = contradicted.map(|operation| operation.subject).collect();
+    let results = operations
+        .into_iter()
+        .map(|operation| build_backup(state, operation.id));
     let (operations, backups): (Vec<_>, Vec<_>) = results.collect::<Result<_, _>>()?;
     let mut changed = BTreeSet::new();
+    for origin in contradicted {
+        suspect_earlier(state, operation.project, origin);
+    }
     for backup in backups {
         changed.insert(backup.origin);
         state.derived.index_backup(&backup, true);
@@ -296,6 +319,22 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
     Ok(Outcome::Made(id.0))
 }
 
+/// Marks the disk's backups since its last full read, any of which may lack the missed changes.
+fn suspect_earlier(state: &mut State, project: ProjectId, origin: Origin) {
+    let backups = backup::of_origin(state, project, origin);
+    let full_read_at = backups.last().and_then(|newest| newest.full_read_at);
+    let since = backups
+        .into_iter()
+        .filter(|backup| full_read_at.is_some() && backup.full_read_at == full_read_at);
+    for mut backup in Vec::from_iter(since.cloned()) {
+        backup.is_suspect = true;
+        backup.revision = state.index;
+        let note = Note::new("backup.suspect", Kind::Backup, backup.id, &backup.name);
+        state.notes.push(note.in_project(project));
+        state.backups.put(backup);
+    }
+}
+
 fn unannounced() -> Refusal {
     Refusal::invalid("index", "it was not announced")
 }
@@ -311,7 +350,15 @@ fn build_backup(state: &State, id: OperationId) -> Result<(Operation, Backup), R
     if let Some(image_id) = image {
         resource::get::<Image>(state, &image_id)?;
     }
+    let previous = backup::of_origin(state, project, origin).pop();
+    let full_read_at = previous
+        .filter(|_| files.is_from_bitmap)
+        .map(|previous| previous.full_read_at.unwrap_or(previous.created_at));
     let backup = Backup {
+        is_damaged: damage::has_marked(state, files.blobs()),
+        is_held: false,
+        is_suspect: false,
+        full_read_at,
         id: BackupId(id.0),
         project,
         name: job.name.clone(),

@@ -6,14 +6,18 @@ use nube_types::limits::{BACKUP_EVERY_S, BACKUPS_KEPT_MAX};
 use nube_types::{OperationId, ProjectId, TimestampMs};
 
 use super::job::{self, StartBackup};
+use super::retention::Retention;
 use super::{Backup, Origin};
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
 use crate::cluster::operation;
+use crate::cluster::version;
 use crate::outcome::{Outcome, Refusal};
+use crate::reference;
 use crate::site::mail::{self, Topic};
 use crate::state::State;
 use crate::storage::backup;
+use crate::storage::restore;
 use crate::table::Record;
 use crate::{Instance, Volume};
 
@@ -21,6 +25,8 @@ use crate::{Instance, Volume};
 const RETRY_MS: u64 = 60_000;
 /// The limit keeps the shift from overflowing. The pause exceeds every interval by then.
 const RETRY_DOUBLINGS_MAX: u32 = 20;
+/// Earlier cluster versions read the whole disk for each backup.
+const EVERY_S_MIN_BEFORE_V3: u64 = 15 * 60;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BackupSchedule {
@@ -41,6 +47,8 @@ pub struct BackupSchedule {
     pub problem: String,
     #[cbor(n(7), skip_if = "std::ops::Not::not")]
     pub all_disks: bool,
+    #[n(8)]
+    pub retention: Option<Retention>,
 }
 
 impl Record for BackupSchedule {
@@ -63,6 +71,9 @@ pub struct SetBackupSchedule {
     /// See [`StartBackup::all_disks`].
     #[cbor(n(3), skip_if = "std::ops::Not::not")]
     pub all_disks: bool,
+    /// With `None`, only the newest backups are kept.
+    #[n(4)]
+    pub retention: Option<Retention>,
 }
 
 pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outcome, Refusal> {
@@ -79,10 +90,15 @@ pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outc
         return Ok(Outcome::Done);
     };
     job::disk(state, project, origin)?;
-    if !BACKUP_EVERY_S.contains(&every_s) {
-        let rule = format!("{every_s} s is not 15 minutes to 366 days");
+    let least_s = match version::current(state) >= version::V3 {
+        true => *BACKUP_EVERY_S.start(),
+        false => EVERY_S_MIN_BEFORE_V3,
+    };
+    if !(least_s..=*BACKUP_EVERY_S.end()).contains(&every_s) {
+        let rule = format!("{every_s} s is not {} minutes to 366 days", least_s / 60);
         return Err(Refusal::invalid("every_seconds", rule));
     }
+    command.retention.unwrap_or_default().check()?;
     if !(1..=BACKUPS_KEPT_MAX).contains(&keep) {
         return Err(Refusal::invalid(
             "keep",
@@ -102,6 +118,7 @@ pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outc
             .map(|schedule| schedule.problem.clone())
             .unwrap_or_default(),
         all_disks: command.all_disks,
+        retention: command.retention,
     };
     state.backup_schedules.put(schedule);
     Ok(Outcome::Done)
@@ -110,6 +127,16 @@ pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outc
 /// Removes the schedule of a disk that is deleted or lost.
 pub(crate) fn forget(state: &mut State, origin: Origin) {
     state.backup_schedules.remove(&origin);
+}
+
+/// Makes the schedule of a recovered disk due, because it has missed backups on the lost host.
+pub(crate) fn resume(state: &mut State, origin: Origin) {
+    let now = state.time;
+    state.backup_schedules.update(&origin, |schedule| {
+        schedule.next_at = now;
+        schedule.failures = 0;
+        schedule.problem.clear();
+    });
 }
 
 /// Returns the schedules whose backup should start. A project's backups run one at a time.
@@ -123,6 +150,7 @@ pub fn due(state: &State) -> impl Iterator<Item = &BackupSchedule> {
 fn is_due(state: &State, schedule: &BackupSchedule) -> bool {
     let mut running = operation::running(state);
     schedule.next_at <= state.time
+        && !restore::is_pending(state, schedule.origin)
         && !running.any(|operation| {
             operation.project == schedule.project && operation.as_backup().is_some()
         })
@@ -145,6 +173,7 @@ pub(crate) fn run(
         origin,
         name: None,
         all_disks: schedule.all_disks,
+        reads_all: false,
     };
     // A late start does not shift the following ones.
     let every_ms = schedule.every_s * 1000;
@@ -177,21 +206,49 @@ pub(super) fn failed(state: &mut State, origin: Origin, problem: &str) {
     });
 }
 
+/// Returns the backups that the schedule no longer keeps, with those of their volumes.
+fn expired(state: &State, schedule: &BackupSchedule) -> Vec<Backup> {
+    let backups = backup::of_origin(state, schedule.project, schedule.origin);
+    let scheduled = backups
+        .into_iter()
+        .rev()
+        .filter(|backup| backup.is_scheduled && backup.part_of.is_none());
+    // Each set has the backup of a root disk first, and the sets are ordered newest first.
+    let sets = scheduled.map(|root| {
+        let parts = root.setup.iter().flat_map(|setup| setup.parts());
+        let parts = parts.filter_map(|id| state.backups.get(&id));
+        Vec::from_iter(std::iter::once(root).chain(parts))
+    });
+    let sets: Vec<Vec<&Backup>> = sets.collect();
+
+    let select = |counts: fn(&Backup) -> bool| {
+        let counted = sets
+            .iter()
+            .filter(|set| set.iter().all(|backup| counts(backup)));
+        let roots = counted.filter_map(|set| set.first());
+        let times: Vec<_> = roots.map(|root| (root.id, root.created_at)).collect();
+        schedule
+            .retention
+            .unwrap_or_default()
+            .select(schedule.keep, &times)
+    };
+    // A damaged backup may be repaired, but must not take the place of an intact one.
+    let kept = &select(|_| true) | &select(Backup::is_trusted);
+    let stays = |backup: &&Backup| {
+        kept.contains(&backup.id)
+            || backup.is_held
+            || reference::check_unused(state, *backup).is_err()
+    };
+    let old = sets.iter().filter(|set| !set.iter().any(stays));
+    old.flatten().map(|backup| (*backup).clone()).collect()
+}
+
 /// Deletes the schedule's oldest backups. Returns their disks, which the caller meters.
 pub(super) fn succeeded(state: &mut State, origin: Origin) -> Vec<Origin> {
     let Some(mut schedule) = state.backup_schedules.get(&origin).cloned() else {
         return Vec::new();
     };
-    let backups = backup::of_origin(state, schedule.project, origin).into_iter();
-    let scheduled = backups
-        .rev()
-        .filter(|backup| backup.is_scheduled && backup.part_of.is_none());
-    let old = scheduled.skip(schedule.keep as usize).flat_map(|root| {
-        let parts = root.setup.iter().flat_map(|setup| setup.parts());
-        let parts = parts.filter_map(|id| state.backups.get(&id));
-        std::iter::once(root).chain(parts)
-    });
-    let old: Vec<Backup> = old.cloned().collect();
+    let old = expired(state, &schedule);
     for backup in &old {
         backup::remove(state, backup);
     }
@@ -203,7 +260,21 @@ pub(super) fn succeeded(state: &mut State, origin: Origin) -> Vec<Origin> {
 
 pub(crate) fn note_set(state: &State, command: &SetBackupSchedule) -> Note {
     let detail = match command.plan {
-        Some((every_s, keep)) => format!("every {every_s} s, keep {keep}"),
+        Some((every_s, keep)) => {
+            let periods = command.retention.map(
+                |Retention {
+                     hourly,
+                     daily,
+                     weekly,
+                 }| {
+                    format!(", {hourly} hourly, {daily} daily, {weekly} weekly")
+                },
+            );
+            format!(
+                "every {every_s} s, keep {keep}{}",
+                periods.unwrap_or_default()
+            )
+        }
         None => "removed".to_owned(),
     };
     let note = match command.origin {

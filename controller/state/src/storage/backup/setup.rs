@@ -113,6 +113,7 @@ impl Setup {
             user_data_sealed: _,
             labels: _,
             on_host_failure: _,
+            failover: _,
             needs: _,
             protected: _,
             expires_at: _,
@@ -143,6 +144,7 @@ impl Setup {
             mtu: _,
             public_ipv6: _,
             started_at: _,
+            restored: _,
         } = instance;
         let network_record = state.networks.get(network);
         let subnet = network_record.and_then(|record| subnet::around(state, record, *address));

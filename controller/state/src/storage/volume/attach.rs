@@ -210,6 +210,7 @@ impl Guest<'_> {
         self.others.push(attachment.clone());
         volume.content = Some(content);
         volume.attachment = Some(attachment);
+        volume.former_attachment = None;
         volume.awaits_start = false;
         volume.fate = None;
         volume.created_for = None;

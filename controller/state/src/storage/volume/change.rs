@@ -64,17 +64,20 @@ pub struct UpdateVolume {
 
 /// What a new volume takes from its image or backup.
 #[derive(Default)]
-struct InitialContents {
-    size_min: Mib,
+pub(super) struct InitialContents {
+    pub size_min: Mib,
     content: Option<Content>,
-    source: Option<Source>,
+    pub source: Option<Source>,
     image: Option<ImageId>,
     boot: Option<crate::compute::hardware::Boot>,
 }
 
 fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<InitialContents, Refusal> {
     let image = state.images.get(&id).filter(|image| image.is_for(project));
-    let image = image.ok_or_else(|| resource::absent::<Image>(&id))?;
+    image_contents(image.ok_or_else(|| resource::absent::<Image>(&id))?)
+}
+
+pub(super) fn image_contents(image: &Image) -> Result<InitialContents, Refusal> {
     if image.spec.disk_format == DiskFormat::Cd {
         let rule = "an installer disc is not a disk; install it, and use `cloudctl image create`";
         return Err(Refusal::invalid("image", rule));
@@ -87,7 +90,7 @@ fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<InitialC
             format: image.spec.disk_format,
             layer: image.spec.layer.clone(),
         }),
-        image: Some(id),
+        image: Some(image.id),
         boot: None,
     })
 }
@@ -98,12 +101,14 @@ fn initial_contents(state: &State, command: &CreateVolume) -> Result<InitialCont
         (Some(image), None) => from_image(state, command.project, image)?,
         (None, Some(backup)) => {
             let backup: &Backup = resource::owned(state, command.project, &backup)?;
-            let index = backup.index.clone();
-            let packs = backup.packs.clone();
+            if backup.is_damaged {
+                let why = "is damaged; choose another from `cloudctl backup list`";
+                return Err(Refusal::conflict(Kind::Backup, &backup.name, why));
+            }
             InitialContents {
                 size_min: backup.size,
                 content: (!backup.is_blank).then_some(backup.content),
-                source: (!backup.is_blank).then_some(Source::Backup { index, packs }),
+                source: backup.as_source(),
                 image: backup.image,
                 boot: backup.boot.clone(),
             }
@@ -175,31 +180,20 @@ pub(crate) fn create(state: &mut State, command: &CreateVolume) -> Result<Outcom
         return Err(Refusal::conflict(Kind::Volume, &command.name, why));
     }
     let volume = Volume {
-        id,
-        project,
-        name: command.name.clone(),
-        size,
-        backend: command.backend,
         content: initial.content,
         source: initial.source,
         image: initial.image,
         boot: initial.boot.filter(|_| !command.data_only),
-        awaits_start: false,
-        is_filled: false,
-        node: None,
-        attachment: None,
-        generation: 0,
-        applied_generation: 0,
-        writer: 0,
-        problem: String::new(),
-        abandoned: String::new(),
         iops: command.iops,
         mib_per_s: command.mib_per_s,
-        is_lost: false,
-        created_at: state.time,
-        revision: state.index,
-        fate: None,
-        created_for: None,
+        ..Volume::empty(
+            state,
+            id,
+            project,
+            command.name.clone(),
+            size,
+            command.backend,
+        )
     };
     volume::store(state, volume);
     usage::hold(state, id, project, nube_billing::DISK, size.0);
@@ -218,6 +212,9 @@ pub(crate) fn changeable(
     }
     if volume.is_lost {
         return Err(volume.conflict("was lost with its host; delete it, and restore a backup"));
+    }
+    if volume.pending_displacement().is_some() {
+        return Err(volume.conflict("is still being made from a displaced disk; try again shortly"));
     }
     match moves::of_volume(state, id) {
         Some(moving) => Err(volume.conflict(moving.advice())),
@@ -301,6 +298,9 @@ pub(crate) fn delete(
         volume.node = hosts
             .find(|host| Backend::Ceph.is_on(host))
             .map(|host| host.facts.id);
+    }
+    if let Some((node, from)) = volume.node.zip(volume.pending_displacement()) {
+        crate::storage::displaced::release(state, node, from, true);
     }
     volume::leave(state, &volume, true);
     if let Some(node) = volume.node {

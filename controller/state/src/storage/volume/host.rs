@@ -15,6 +15,7 @@ use crate::compute::instance::{DesiredState, HostFailurePolicy, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::storage::backup::{self, Origin};
+use crate::storage::displaced;
 use crate::storage::volume;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -108,6 +109,10 @@ fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
     volume.problem = bounded(problem);
     if problem.is_empty() {
         volume.applied_generation = volume.generation;
+        if let Some((node, from)) = volume.node.zip(volume.pending_displacement()) {
+            volume.is_filled = true;
+            displaced::release(state, node, from, false);
+        }
     }
     match &mut volume.attachment {
         Some(attachment) if !problem.is_empty() && attachment.phase == Phase::Attaching => {
@@ -272,7 +277,7 @@ pub(crate) fn follow(state: &mut State, instance: &Instance) {
 }
 
 /// Handles the removal of a host. Its local volumes are lost, and billed until its last heartbeat.
-pub(crate) fn forget_node(state: &mut State, node: NodeId, last_seen: TimestampMs) {
+pub(crate) fn forget_node(state: &mut State, node: NodeId) {
     for remnant in volume::remnants_on(state, node)
         .cloned()
         .collect::<Vec<_>>()
@@ -290,15 +295,35 @@ pub(crate) fn forget_node(state: &mut State, node: NodeId, last_seen: TimestampM
         if user.is_some_and(|instance| instance.on_host_failure == HostFailurePolicy::Replace) {
             continue;
         }
-        volume.node = None;
-        volume.attachment = None;
-        volume.next_generation();
         if volume.backend == Backend::Local {
-            volume.is_lost = true;
-            volume.source = None;
-            usage::close(state, volume.id, last_seen, EndReason::HostLost);
-            backup::schedule::forget(state, Origin::Volume(volume.id));
+            lose(state, volume);
+        } else {
+            detach_from_host(state, &mut volume);
+            volume::store(state, volume);
         }
-        volume::store(state, volume);
     }
+}
+
+fn detach_from_host(state: &State, volume: &mut Volume) {
+    if version::current(state) >= version::V3 {
+        volume.former_attachment = volume.user(state).cloned();
+    }
+    volume.node = None;
+    volume.attachment = None;
+    volume.next_generation();
+}
+
+/// Marks a local volume as lost since its host's last heartbeat, and leaves its file on that host.
+pub(crate) fn lose(state: &mut State, mut volume: Volume) {
+    let host = volume.node.and_then(|node| state.nodes.get(&node));
+    let last_seen = host.map_or(state.time, |host| host.last_seen);
+    usage::close(state, volume.id, last_seen, EndReason::HostLost);
+    match version::current(state) >= version::V3 {
+        true => displaced::record_volume(state, &volume),
+        false => backup::schedule::forget(state, Origin::Volume(volume.id)),
+    }
+    detach_from_host(state, &mut volume);
+    volume.is_lost = true;
+    volume.source = None;
+    volume::store(state, volume);
 }

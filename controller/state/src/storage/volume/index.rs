@@ -57,7 +57,13 @@ impl Derived {
         );
         self.files.index_volume(volume, is_present);
         if let Some(node) = volume.node {
-            self.count_disk(node, volume.local_size(), is_present);
+            let reserved = NodeUse {
+                disk: volume.local_size(),
+                // The host still has the displaced disk, so it must get no new work.
+                evictions: volume.pending_displacement().is_some().into(),
+                ..NodeUse::default()
+            };
+            self.count(node, reserved, is_present);
         }
     }
 

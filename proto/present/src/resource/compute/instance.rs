@@ -5,6 +5,7 @@ use nube_proto::v1::{
 };
 
 use crate::instance::{is_paused, key_state, size_line, state_line, user_data_line};
+use crate::resource::storage::backup::interval;
 use crate::text::{age, bytes, enum_word, kind_word, mib, money, or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
@@ -177,9 +178,11 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
             .map(volume_line);
         fields = fields.with("-volume", line.as_ref().unwrap_or(id));
     }
-    let policy = instance.on_host_failure();
-    let has_policy = policy != HostFailurePolicy::Unspecified;
-    let policy = enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY");
+    let restored = format!(
+        "{} from {}",
+        time(instance.restored_at_ms),
+        instance.restored_backup_id
+    );
     let group = Value::link(
         &instance.scaling_group_id,
         "scaling_group",
@@ -190,7 +193,9 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
         "{} desired, {} applied",
         instance.generation, instance.applied_generation
     );
-    fields = fields.with_if(has_policy, "if lost|If its host is lost", policy);
+    fields = fields
+        .with("if lost|If its host is lost", host_failure(instance))
+        .with_if(instance.restored_at_ms > 0, "restored", restored);
     with_network_and_login(fields, instance)
         .with("user-data", user_data_line(instance))
         .with("scaling group", group)
@@ -206,6 +211,17 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
         .with("-changed", time(instance.state_changed_at_ms))
         .with("-generation", generations)
         .with("-revision", instance.revision)
+}
+
+fn host_failure(instance: &Instance) -> String {
+    match instance.on_host_failure() {
+        HostFailurePolicy::Unspecified => String::new(),
+        HostFailurePolicy::Restore => {
+            let delay = interval(instance.restore_delay_seconds.into());
+            format!("restore, after {delay} without contact to the controllers")
+        }
+        policy => enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY"),
+    }
 }
 
 fn volume_line(volume: &Volume) -> String {

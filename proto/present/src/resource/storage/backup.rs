@@ -33,6 +33,36 @@ fn made_by(backup: &Backup) -> &'static str {
     }
 }
 
+/// Returns what the owner must know about a backup, or nothing.
+fn warning(backup: &Backup) -> String {
+    let warnings = [
+        (backup.damaged, "damaged, and not billed"),
+        (
+            backup.suspect,
+            "may lack changes that a later full read has found",
+        ),
+        (
+            backup.held,
+            "used by a recovery, and kept until `cloudctl backup acknowledge`",
+        ),
+    ];
+    let applicable = warnings.into_iter().filter(|(applies, _)| *applies);
+    Vec::from_iter(applicable.map(|(_, text)| text)).join("; ")
+}
+
+/// Returns what a schedule keeps, such as `12+24h+7d`.
+fn kept(schedule: &BackupSchedule) -> String {
+    let periods = [
+        (schedule.keep_hourly, 'h'),
+        (schedule.keep_daily, 'd'),
+        (schedule.keep_weekly, 'w'),
+    ];
+    let periods = periods.into_iter().filter(|(count, _)| *count > 0);
+    periods.fold(schedule.keep.to_string(), |text, (count, unit)| {
+        format!("{text}+{count}{unit}")
+    })
+}
+
 impl View for Backup {
     const NONE: &str = "no backups; `cloudctl backup create INSTANCE` makes one";
 
@@ -56,9 +86,11 @@ impl View for Backup {
         Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("of", format!("{} ({})", self.source_name, self.source_id))
+            .with("warning", warning(self))
             .with("size", mib(self.size_mib))
             .with("stored", format!("{stored}, {price} {currency} a month"))
             .with("copy", consistency(self.disk_use()))
+            .with_if(self.from_bitmap, "read", "only the changed blocks")
             .with_if(!self.image_id.is_empty(), "bootable", "yes")
             .with("image", &self.image_id)
             .with("type", instance.instance_type)
@@ -70,6 +102,11 @@ impl View for Backup {
             .with("made by", made_by(self))
             .with_labels_and_age(&self.labels, self.created_at_ms)
     }
+
+    fn footnote(&self) -> Option<String> {
+        let warning = warning(self);
+        (!warning.is_empty()).then(|| format!("{}: {warning}", self.name))
+    }
 }
 
 impl View for BackupSchedule {
@@ -79,7 +116,7 @@ impl View for BackupSchedule {
     fn columns(&self, _: u64) -> Fields {
         Fields::new("OF", or_dash(&self.source_name))
             .with(">EVERY", interval(self.every_seconds))
-            .with(">KEEP", self.keep)
+            .with(">KEEP", kept(self))
             .with("NEXT", time(self.next_at_ms))
             .with("PROBLEM", or_dash(&self.problem))
             .with("+ID", &self.source_id)
@@ -91,5 +128,5 @@ impl View for BackupSchedule {
 pub fn parse_interval(text: &str) -> Result<u64, &'static str> {
     crate::expiry::parse_span(&text.to_ascii_lowercase().replace(' ', ""))
         .filter(|seconds| nube_types::limits::BACKUP_EVERY_S.contains(seconds))
-        .ok_or("a time from 15m to 366d, such as 6h or 1d")
+        .ok_or("a time from 5m to 366d, such as 6h or 1d")
 }

@@ -117,6 +117,11 @@ impl View for Image {
         Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("version", &self.version)
+            .with_if(
+                self.damaged,
+                "warning",
+                "a file is damaged; import the image again",
+            )
             .with("architecture", &self.architecture)
             .with("login user", Value::code(&self.user))
             .with("boot", boot(self))

@@ -76,6 +76,7 @@ impl View for Volume {
             .with("content", content)
             .with_if(!self.image_id.is_empty(), "bootable", "yes")
             .with("-image", &self.image_id)
+            .with("displaced from", &self.displaced_from_id)
             .with_if(self.is_root, "root of", instance(self))
             .with_if(!self.is_root, "instance", instance(self))
             .with("path", &self.path)

@@ -49,7 +49,7 @@ fn a_second_backup_stores_only_changes_and_restores_everything() -> anyhow::Resu
 }
 
 /// The paths of the files in the object store, which are named by their digests.
-fn stored(cloud: &Cloud) -> anyhow::Result<BTreeSet<String>> {
+pub fn stored(cloud: &Cloud) -> anyhow::Result<BTreeSet<String>> {
     let mut find = Command::new("find");
     find.arg(cloud.dir().join("images"));
     let found = run(find.args(["-type", "f", "-name", &"[0-9a-f]".repeat(64)]))?.ok()?;

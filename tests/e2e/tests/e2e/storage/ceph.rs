@@ -1,5 +1,6 @@
 //! An instance with its root on Ceph survives the loss of its host, which is then fenced.
 
+mod container;
 mod database;
 mod outage;
 mod restore;

@@ -4,48 +4,15 @@ use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
-
-use tokio::process::Child;
 
 use super::super::send::undo;
 use super::*;
+use crate::runtime::qemu::test_process::{backports, launch, run};
 
 /// What one L2 table of a qcow2 file covers.
 const TABLE_MIB: u64 = 512;
 const TABLES: u64 = 24;
-
-fn run(directory: &Path, program: &str, arguments: &[&str]) -> String {
-    let mut command = Command::new(program);
-    let output = command.args(arguments).current_dir(directory).output();
-    let output = output.expect(program);
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-fn backports() -> String {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    run(&root, "bash", &["tests/qemu-backports"])
-}
-
-async fn launch(qemu: &str, directory: &Path, options: &str) -> (Qmp, Child) {
-    let listener = tokio::net::UnixListener::bind(directory.join("qmp")).expect("socket");
-    let mut process = tokio::process::Command::new(qemu)
-        .args(["-nodefaults", "-display", "none", "-qmp", "unix:qmp"])
-        .args(options.split(' '))
-        .current_dir(directory)
-        .kill_on_drop(true)
-        .spawn()
-        .expect("QEMU");
-    let stream = tokio::select! {
-        accepted = listener.accept() => accepted.expect("connection").0,
-        status = process.wait() => panic!("QEMU ended: {status:?}"),
-    };
-    let (control, mut events) = Qmp::handshake(stream).await.expect("handshake");
-    tokio::spawn(async move { while events.recv().await.is_some() {} });
-    (control, process)
-}
 
 async fn start<'a>(control: &'a Qmp, target: &Value) -> Mirrors<'a> {
     let mut target = target.clone();

@@ -102,7 +102,10 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
                 .required()
                 .initially(7)
                 .flag("--keep"),
-        ))
+        )
+        .field(Field::text("keep_hourly", "Hourly backups to keep as well").flag("--keep-hourly"))
+        .field(Field::text("keep_daily", "Daily backups to keep as well").flag("--keep-daily"))
+        .field(Field::text("keep_weekly", "Weekly backups to keep as well").flag("--keep-weekly")))
 }
 
 pub async fn set(visit: Visit) -> Result<Done> {
@@ -113,6 +116,9 @@ pub async fn set(visit: Visit) -> Result<Done> {
         source: Some(source),
         every_seconds: visit.parse("every_seconds", parse_interval)?.unwrap_or(0),
         keep: visit.number("keep")?.unwrap_or(0),
+        keep_hourly: visit.number("keep_hourly")?.unwrap_or(0),
+        keep_daily: visit.number("keep_daily")?.unwrap_or(0),
+        keep_weekly: visit.number("keep_weekly")?.unwrap_or(0),
     };
     visit.client.call("schedule backups", request).await?;
     Ok(Done::go(PATH, "Saved."))

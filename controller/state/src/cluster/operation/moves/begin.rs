@@ -14,6 +14,7 @@ use crate::resource;
 use crate::state::State;
 use crate::storage::backup::Origin;
 use crate::storage::image::Image;
+use crate::storage::restore;
 use crate::storage::volume::{self, Backend, Volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -141,8 +142,7 @@ pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outc
     crate::network::nat_gateway::leave(state, |node| node.facts.id == command.node);
     // The subjects are read from a view, which does not see the new operations.
     let before = state.clone();
-    let ids = (0..).map(|offset| OperationId(command.first_operation.0.wrapping_add(offset)));
-    let mut ids = ids.filter(|id| before.operations.get(id).is_none());
+    let mut ids = operation::free_ids(&before, command.first_operation);
     let is_idle = |instance: &&Instance| {
         instance.desired != DesiredState::Deleted
             && super::of_instance(&before, instance.id).is_none()
@@ -165,7 +165,7 @@ pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outc
     }
     let is_unattached_local = |volume: &&Volume| {
         let is_free = volume.attachment.is_none() && super::of_volume(&before, volume.id).is_none();
-        is_free && volume.backend == Backend::Local
+        is_free && volume.backend == Backend::Local && volume.pending_displacement().is_none()
     };
     for (volume, id) in volume::on_node(&before, command.node)
         .filter(is_unattached_local)
@@ -269,6 +269,10 @@ pub fn must_wait(state: &State, operation: &Operation, work: &Move) -> bool {
 pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
     let has_remnant = |volume: &&Volume| state.remnants.get(&(node, volume.id)).is_some();
     state.node_use(node).evictions > 0
+        || state
+            .nodes
+            .get(&node)
+            .is_some_and(|host| host.awaits_inspection)
         || moves_on(state, node) >= MOVES_PER_HOST_MAX
         || load.volumes.iter().any(has_remnant)
 }
@@ -276,7 +280,8 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 /// Returns whether a host has the drivers for this load.
 pub fn can_hold(state: &State, node: &Node, load: &Load<'_>) -> bool {
     let is_unsuitable_for = |instance: &Instance| {
-        crate::compute::hardware::why_unsuitable(node, instance.hardware_needed()).is_some()
+        (restore::needs_support(state, instance) && !restore::is_supported_by(node))
+            || crate::compute::hardware::why_unsuitable(node, instance.hardware_needed()).is_some()
             || crate::network::uplink::why_unsuitable(
                 state,
                 node,

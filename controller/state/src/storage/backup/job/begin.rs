@@ -125,6 +125,9 @@ fn plan(
     let id = command.operation;
     let disk = disk(state, project, origin)?;
     let refuse = |why: String| Err(Refusal::conflict(origin.kind(), disk.name, why));
+    if crate::storage::restore::is_pending(state, origin) {
+        return refuse("has not been used since its restore; back it up afterwards".to_owned());
+    }
     if disk.content.is_none() {
         let why = match state.cluster.and_then(|cluster| cluster.restored_at) {
             Some(_)
@@ -173,6 +176,7 @@ fn plan(
         reserved: Mib(0),
         setup,
         part_of,
+        reads_all: command.reads_all,
     });
     Ok(Operation::new(
         state,

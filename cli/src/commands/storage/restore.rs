@@ -1,0 +1,168 @@
+//! `restore` and `node recover`: bring instances back from their backups.
+
+use clap::Args;
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::resource::storage::restore::disk_name;
+use nube_proto::v1::{
+    DiskFill, PreviewRecoveryRequest, PreviewRestoreRequest, RecoverNodeRequest, RecoveryPlan,
+    RestoreInstanceRequest, RestoredDisk,
+};
+
+use crate::args::Confirm;
+use crate::commands::App;
+use crate::commands::cluster::operation::{self, Wait};
+use crate::output::progress::warn;
+use crate::output::table::{self, Style};
+use crate::{complete, confirm};
+
+/// Put the data of a backup back on an instance's disks.
+///
+/// It stays the same instance, with its id, addresses, ports, keys, labels and schedule. What it has
+/// written since the backup is lost. Local volumes that were backed up with it are restored too, and
+/// Ceph volumes never are. If its host was removed, it goes to another one. You must confirm by typing
+/// the name.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl restore web
+  cloudctl restore web --backup before-upgrade --yes")]
+pub struct Restore {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    instance: String,
+    /// A backup of its root disk. Default: the newest intact one.
+    #[arg(long, value_name = "BACKUP", add = complete::names("backup"))]
+    backup: Option<String>,
+    /// If the root disk was lost with its host and has no backup, make it again from its image.
+    #[arg(long, conflicts_with = "backup")]
+    from_image: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+/// Remove a dead node, and restore its instances and volumes on other nodes.
+///
+/// Shows each disk with its newest backup first. Make sure that the host is off, or an instance may
+/// run twice. If the host joins again, its disks become volumes of their projects. Run the command again
+/// to retry what has failed. Requires the cluster admin role.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl node recover node-2 --dry-run
+  cloudctl node recover node-2 --from-image")]
+pub struct Recover {
+    /// Name or id, also of a node that is removed already.
+    #[arg(add = complete::names("node"))]
+    node: String,
+    /// Make root disks that have no backup again from their images.
+    #[arg(long)]
+    from_image: bool,
+    /// Only show what would be restored and what would be lost.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+pub async fn run(app: &App, args: Restore) -> Result<()> {
+    let client = app.client()?;
+    let request = PreviewRestoreRequest {
+        instance: args.instance,
+        backup: args.backup.unwrap_or_default(),
+        from_image: args.from_image,
+    };
+    let plan = client.call("plan restore", request.clone()).await?;
+    show_disks(&plan.disks);
+    let name = &plan.instance_name;
+    confirm::ask(
+        args.confirm,
+        &format!("what {name} has written since the backups above"),
+        name,
+    )?;
+
+    // A scheduled backup may have been added since, and must not take the confirmed one's place.
+    let confirmed = plan.disks.first().filter(|_| !plan.host_lost);
+    let request = RestoreInstanceRequest {
+        request_id: client.request_id(),
+        instance: plan.instance_id,
+        backup: confirmed.map_or(request.backup, |root| root.backup_id.clone()),
+        from_image: args.from_image,
+    };
+    let mut operations = [client.call("restore", request).await?];
+    operation::follow_all(&client, &mut operations, args.wait).await?;
+    app.output.details(&operations[0])
+}
+
+/// The plan goes to standard error, because standard output is for the result.
+fn show_disks(disks: &[RestoredDisk]) {
+    eprint!("{}", table::list(Style::default(), disks));
+}
+
+pub async fn preview(client: &Client, node: String, from_image: bool) -> Result<RecoveryPlan> {
+    client
+        .call("plan recovery", PreviewRecoveryRequest { node, from_image })
+        .await
+}
+
+pub fn show_plan(plan: &RecoveryPlan) {
+    if !plan.disks.is_empty() {
+        show_disks(&plan.disks);
+    }
+    plan.effects.iter().for_each(|effect| warn(effect));
+}
+
+pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
+    let plan = preview(client, args.node, args.from_image).await?;
+    if args.dry_run {
+        plan.effects.iter().for_each(|effect| warn(effect));
+        return app.output.list(&plan, &plan.disks);
+    }
+    let name = &plan.node_name;
+    // The server refuses a host that answers, so there is nothing to confirm.
+    if !plan.reachable {
+        show_plan(&plan);
+        warn(&format!(
+            "make sure that {name} is off, or its instances may run twice"
+        ));
+        confirm::ask(args.confirm, &format!("host {name}"), name)?;
+    }
+    let request = RecoverNodeRequest {
+        request_id: client.request_id(),
+        node: plan.node_id,
+        from_image: args.from_image,
+    };
+    let mut recovery = client.call("recover", request).await?;
+    let followed = operation::follow_all(client, &mut recovery.operations, args.wait).await;
+    app.output.list(&recovery, &recovery.operations)?;
+
+    let mut is_incomplete = false;
+    for disk in recovery
+        .disks
+        .iter()
+        .filter(|disk| disk.fill() == DiskFill::Lost)
+    {
+        let owner = [disk.project_name.as_str(), &disk.instance_name].join("/");
+        warn(&format!(
+            "the {} of {} has no backup, and is lost",
+            disk_name(disk),
+            owner.trim_end_matches('/')
+        ));
+        let is_restored = recovery
+            .operations
+            .iter()
+            .any(|operation| operation.resource_id == disk.instance_id);
+        is_incomplete |= !disk.instance_id.is_empty() && !is_restored;
+    }
+    followed.map_err(|error| error.hint(format!("`cloudctl node recover {name}` continues")))?;
+    match is_incomplete {
+        true => Err(
+            Error::failed("instances without a backup stay failed").hint(format!(
+                "`cloudctl node recover {name} --from-image` makes their disks from their images"
+            )),
+        ),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,159 @@
+//! The service that restores instances in place and recovers hosts. `reconcile::restores` does the
+//! work.
+
+use nube_proto::v1;
+use nube_proto::v1::restore_service_server::RestoreService;
+use nube_state::cluster::trust::RemoveNode;
+use nube_state::cluster::{operation, version};
+use nube_state::command::{RecoverNode, StartRestore};
+use nube_state::storage::backup::Backup;
+use nube_state::storage::restore;
+use nube_state::{Command, Node, State, apply};
+use nube_types::{OperationId, ProjectId};
+use tonic::{Request, Response, Status};
+
+use crate::api::cluster::operation::shown;
+use crate::api::mutate::{self, mutate};
+use crate::api::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::replica::propose;
+use crate::wire::convert::{restore as convert, storage};
+use crate::wire::{Reply, field, status};
+
+pub struct Service {
+    pub context: SharedContext,
+}
+
+fn start_restore(
+    state: &State,
+    project: ProjectId,
+    (instance, backup): (&str, &str),
+    may_rebuild: bool,
+) -> Result<StartRestore, Status> {
+    let instance = resolve::instance(state, project, instance)?.id;
+    let backup = field::optional(backup, |backup| {
+        resolve::owned::<Backup>(state, project, backup).map(|backup| backup.id)
+    })?;
+    Ok(StartRestore {
+        operation: OperationId(rand::random()),
+        project,
+        instance,
+        backup,
+        may_rebuild,
+    })
+}
+
+/// Finds a host, or else the removed host that had this name or id last.
+fn find_host<'a>(state: &'a State, reference: &str) -> Result<&'a Node, Status> {
+    let is_meant = |host: &&Node| {
+        host.facts.name.as_str() == reference || host.facts.id.to_string() == reference
+    };
+    let removed = || {
+        state
+            .nodes
+            .iter()
+            .filter(is_meant)
+            .max_by_key(|host| host.revision)
+    };
+    resolve::node(state, reference).or_else(|not_found| removed().ok_or(not_found))
+}
+
+/// Describes the recovery of a host, on the state in which it is removed.
+fn recovery_plan(
+    state: &State,
+    host: &Node,
+    may_rebuild: bool,
+) -> Result<v1::RecoveryPlan, Status> {
+    if version::current(state) < version::V3 {
+        return Err(propose::Error::TooNew(version::V3).status());
+    }
+    let node = host.facts.id;
+    let removal = Command::RemoveNode(RemoveNode { node, force: true });
+    let removed = match host.trust.gone {
+        true => state.clone(),
+        false => {
+            apply::previewed(state, &removal).map_err(|refusal| status::from_refusal(&refusal))?
+        }
+    };
+    Ok(convert::recovery(state, &removed, host, may_rebuild))
+}
+
+#[tonic::async_trait]
+impl RestoreService for Service {
+    async fn preview_restore(
+        &self,
+        request: Request<v1::PreviewRestoreRequest>,
+    ) -> Reply<v1::RestorePlan> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let command = start_restore(
+            &state,
+            caller.project,
+            (&message.instance, &message.backup),
+            message.from_image,
+        )?;
+        let plan =
+            restore::check(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
+        Ok(Response::new(convert::plan(&state, &plan)))
+    }
+
+    async fn restore_instance(
+        &self,
+        request: Request<v1::RestoreInstanceRequest>,
+    ) -> Reply<v1::Operation> {
+        let (permit, change) = mutate::take(request)?;
+        let start = |state: &State| {
+            start_restore(
+                state,
+                permit.project,
+                (&change.instance, &change.backup),
+                change.from_image,
+            )
+            .map(Command::StartRestore)
+        };
+        let done = mutate(&self.context, &change, &permit, start).await?;
+        shown(&done, &permit)
+    }
+
+    async fn preview_recovery(
+        &self,
+        request: Request<v1::PreviewRecoveryRequest>,
+    ) -> Reply<v1::RecoveryPlan> {
+        let (_, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let host = find_host(&state, &message.node)?;
+        recovery_plan(&state, host, message.from_image).map(Response::new)
+    }
+
+    async fn recover_node(
+        &self,
+        request: Request<v1::RecoverNodeRequest>,
+    ) -> Reply<v1::RecoveryPlan> {
+        let (permit, change) = mutate::take(request)?;
+        // The plan is made first, because the recovery ends what it describes.
+        let before = self.context.read().await?;
+        let host = find_host(&before, &change.node)?;
+        let node = host.facts.id;
+        let mut plan = recovery_plan(&before, host, change.from_image)?;
+        let recover = |_: &State| {
+            Ok(Command::RecoverNode(RecoverNode {
+                node,
+                first_operation: OperationId(rand::random()),
+                may_rebuild: change.from_image,
+            }))
+        };
+        let done = mutate(&self.context, &change, &permit, recover).await?;
+        let is_of_this_call = |operation: &&operation::Operation| {
+            operation
+                .as_restore()
+                .is_some_and(|job| job.is_recovery && job.from == node)
+                && (operation.is_running() || operation.revision >= done.revision)
+        };
+        let operations = done.state.operations.iter().filter(is_of_this_call);
+        plan.operations = operations
+            .map(|operation| storage::operation(&done.state, operation, true))
+            .collect();
+        Ok(Response::new(plan))
+    }
+}

@@ -1,0 +1,314 @@
+//! The leader's loop for restores. It ends the long leases of lost hosts, checks the backups of each
+//! restore, chooses its host, and looks for displaced disks on hosts that have returned.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_proto::agent::v1::Inventory;
+use nube_state::cluster::operation::{self, Operation};
+use nube_state::command::{BeginRestore, ExpireLease, InspectNode};
+use nube_state::storage::backup::Origin;
+use nube_state::storage::displaced::{self, DisplacedFrom};
+use nube_state::storage::restore::plan::Plan;
+use nube_state::storage::restore::{self, recovery};
+use nube_state::{Blob, Command, Node, Outcome, Refusal, State};
+use nube_types::limits::lease_wait_ms;
+use nube_types::{BackupId, NodeId, OperationId, PlacementEpoch, VolumeId};
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::replace::Avoid;
+use super::{leading_term, propose};
+use crate::context::{Context, SharedContext};
+use crate::placement;
+use crate::replication::check::{self, Speed};
+
+const EVERY: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_secs(1);
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// More checks would only share the controllers' disks, and delay the first restored server.
+const CHECKS_AT_ONCE: usize = 4;
+
+/// Ends the leases of the fenced hosts' instances whose delay has passed. `ungranted_ms` gives the
+/// time for which no leader has granted a host a lease. No I/O.
+pub fn expired_leases(
+    state: &State,
+    ungranted_ms: impl Fn(NodeId) -> u64,
+    mut new_id: impl FnMut() -> OperationId,
+) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for host in state.hosts().filter(|host| host.fenced) {
+        let node = host.facts.id;
+        for instance in state.instances_on(node) {
+            let delay_s = recovery::awaited_delay_s(state, instance);
+            if delay_s.is_some_and(|delay_s| {
+                ungranted_ms(node) >= lease_wait_ms(u64::from(delay_s) * 1000)
+            }) {
+                commands.push(Command::ExpireLease(ExpireLease {
+                    instance: instance.id,
+                    epoch: instance.epoch,
+                    fence_epoch: host.fence_epoch,
+                    operation: new_id(),
+                }));
+            }
+        }
+    }
+    commands
+}
+
+/// Returns whether the operation is a restore that still waits for its checks or for a host.
+pub fn is_waiting(operation: &Operation) -> bool {
+    operation.as_restore().is_some_and(|job| job.to.is_none())
+}
+
+/// Returns the command that begins or fails a waiting restore, or `None` if it must wait. The files
+/// of the backups `checked` are intact. No I/O.
+pub fn next(
+    state: &State,
+    operation: &Operation,
+    checked: Vec<BackupId>,
+    avoid: Avoid<'_>,
+) -> Option<Command> {
+    let id = operation.id;
+    let plan = match restore::current_plan(state, id) {
+        Ok(plan) => plan,
+        Err(refusal) => return Some(Command::FailOperation(id, refusal.to_string())),
+    };
+    let begin = |to, explanation| {
+        Some(Command::BeginRestore(BeginRestore {
+            operation: id,
+            to,
+            checked,
+            explanation,
+        }))
+    };
+    if !plan.is_recovery {
+        return begin(plan.instance.node, None);
+    }
+    let request = placement::elsewhere(state, plan.instance, plan.size(state));
+    let mut hosts = placement::among(state, |host| plan.suits(state, host));
+    if let Some((to, explanation)) =
+        placement::choose(state, &mut hosts, &request, &avoid(&request), false)
+    {
+        return begin(to, Some(placement::kept(explanation)));
+    }
+    let is_automatic = operation.as_restore().is_some_and(|job| job.is_automatic);
+    let problem = "no other host has room for it; free some or add a host, and restore it again";
+    (!is_automatic && !has_busy_host(state, &plan))
+        .then(|| Command::FailOperation(id, problem.to_owned()))
+}
+
+/// Returns whether a suitable host takes no work only until it has finished a cleanup.
+fn has_busy_host(state: &State, plan: &Plan<'_>) -> bool {
+    let is_busy = |host: &Node| host.reachable && !placement::host(state, host).ready;
+    state
+        .hosts()
+        .any(|host| is_busy(host) && plan.suits(state, host))
+}
+
+/// Returns the command that ends a host's inspection, given what it has. No I/O.
+pub fn inspection(
+    state: &State,
+    node: NodeId,
+    inventory: &Inventory,
+    mut new_id: impl FnMut() -> VolumeId,
+) -> Command {
+    let held_epoch = |disk: Origin| {
+        let id = disk.to_string();
+        let instance = inventory
+            .instances
+            .iter()
+            .find(|held| held.instance_id == id);
+        let is_volume = inventory.volumes.iter().any(|held| held.volume_id == id);
+        instance
+            .map(|held| held.placement_epoch)
+            .or(is_volume.then_some(0))
+    };
+    let found = displaced::expected_on(state, node).filter_map(|record| {
+        let epoch = PlacementEpoch(held_epoch(record.disk)?);
+        Some((
+            DisplacedFrom {
+                node: record.node,
+                disk: record.disk,
+                epoch,
+            },
+            new_id(),
+        ))
+    });
+    Command::InspectNode(InspectNode {
+        node,
+        found: found.collect(),
+    })
+}
+
+/// What the tasks of all restores share.
+struct Turns {
+    checks: Semaphore,
+    /// Hosts are chosen one after the other, so that each choice sees the earlier ones.
+    placement: Mutex<()>,
+}
+
+pub async fn run(context: SharedContext) {
+    let turns = Arc::new(Turns {
+        checks: Semaphore::new(CHECKS_AT_ONCE),
+        placement: Mutex::new(()),
+    });
+    let mut restores = BTreeMap::<OperationId, AbortOnDropHandle<()>>::new();
+    let mut inspections = BTreeMap::<NodeId, AbortOnDropHandle<()>>::new();
+    let mut planned_index = 0;
+    loop {
+        sleep(EVERY).await;
+        let Some(term) = leading_term(&context) else {
+            restores.clear();
+            inspections.clear();
+            continue;
+        };
+        // The leader's tick changes the index every second.
+        let state = context.views.now();
+        if std::mem::replace(&mut planned_index, state.index) == state.index {
+            continue;
+        }
+        let waiting: Vec<_> = operation::running(&state)
+            .filter(|operation| is_waiting(operation))
+            .map(|operation| operation.id)
+            .collect();
+        restores.retain(|id, task| !task.is_finished() && waiting.contains(id));
+        for id in waiting {
+            let start =
+                || tokio::spawn(prepare(Arc::clone(&context), term, id, Arc::clone(&turns)));
+            restores
+                .entry(id)
+                .or_insert_with(|| AbortOnDropHandle::new(start()));
+        }
+        inspections.retain(|_, task| !task.is_finished());
+        for host in state
+            .hosts()
+            .filter(|host| host.reachable && host.awaits_inspection)
+        {
+            let start = || tokio::spawn(inspect(Arc::clone(&context), term, host.facts.id));
+            inspections
+                .entry(host.facts.id)
+                .or_insert_with(|| AbortOnDropHandle::new(start()));
+        }
+        let ungranted_ms = |node| {
+            context
+                .agents
+                .leases(|leases, now_ms| leases.ungranted_ms(node, term, now_ms))
+        };
+        for command in expired_leases(&state, ungranted_ms, || OperationId(rand::random())) {
+            // A failure is logged, and the next round plans again.
+            propose(&context, term, command).await.ok();
+        }
+    }
+}
+
+async fn inspect(context: SharedContext, term: u64, node: NodeId) {
+    match context.agents.inventory(node, String::new()).await {
+        Ok(inventory) => {
+            let command = inspection(&context.views.now(), node, &inventory, || {
+                VolumeId(rand::random())
+            });
+            propose(&context, term, command).await.ok();
+        }
+        Err(status) => {
+            tracing::warn!(%node, "a host gets no work until it lists its disks: {}", status.message());
+            sleep(5 * RETRY).await;
+        }
+    }
+}
+
+/// Checks a restore's backups and begins it. A damaged file changes its plan, or ends it.
+async fn prepare(context: SharedContext, term: u64, id: OperationId, turns: Arc<Turns>) {
+    let mut checked = Vec::new();
+    loop {
+        let unchecked = unchecked(&context.views.now(), id, &checked);
+        if !unchecked.is_empty() {
+            let _turn = turns.checks.acquire().await;
+            let files = unchecked.values().flatten().collect();
+            match check_files(&context, term, id, files).await {
+                Ok(true) => checked.extend(unchecked.into_keys()),
+                Ok(false) => {}
+                Err(status) => {
+                    tracing::warn!(operation = %id, "a backup was not checked: {}", status.message());
+                    sleep(RETRY).await;
+                }
+            }
+            continue;
+        }
+        let turn = turns.placement.lock().await;
+        let state = context.views.now();
+        let Some(operation) = state.operations.get(&id) else {
+            return;
+        };
+        if let Some(command) = next(&state, operation, checked.clone(), &|request| {
+            context.agents.to_avoid(request)
+        }) {
+            match propose(&context, term, command).await {
+                Ok(Outcome::Refused(Refusal::StalePlacement { .. })) | Err(_) => {}
+                Ok(Outcome::Refused(refusal)) => {
+                    propose(
+                        &context,
+                        term,
+                        Command::FailOperation(id, refusal.to_string()),
+                    )
+                    .await
+                    .ok();
+                    return;
+                }
+                Ok(_) => return,
+            }
+        }
+        drop((turn, state));
+        sleep(RETRY).await;
+    }
+}
+
+/// Returns the files of the planned backups that are not among `checked`.
+fn unchecked(
+    state: &State,
+    id: OperationId,
+    checked: &[BackupId],
+) -> BTreeMap<BackupId, Vec<Blob>> {
+    // `next` reports why there is no plan.
+    let Ok(plan) = restore::current_plan(state, id) else {
+        return BTreeMap::new();
+    };
+    let backups = plan
+        .backups()
+        .filter(|backup| !checked.contains(&backup.id));
+    backups
+        .map(|backup| (backup.id, backup.blobs().cloned().collect()))
+        .collect()
+}
+
+/// Returns whether all of these files are intact.
+async fn check_files(
+    context: &Context,
+    term: u64,
+    id: OperationId,
+    files: Vec<&Blob>,
+) -> Result<bool, tonic::Status> {
+    let total_bytes = files.iter().map(|file| file.size_bytes).sum();
+    let mut done_bytes = 0;
+    let mut reported_at = Instant::now();
+    for file in files {
+        if check::verify(context, file, Speed::Full).await?.is_some() {
+            return Ok(false);
+        }
+        done_bytes += file.size_bytes;
+        if reported_at.elapsed() >= PROGRESS_EVERY {
+            // The progress is only displayed.
+            propose(
+                context,
+                term,
+                Command::ReportRestoreProgress(id, done_bytes, total_bytes),
+            )
+            .await
+            .ok();
+            reported_at = Instant::now();
+        }
+    }
+    Ok(true)
+}

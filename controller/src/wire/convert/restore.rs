@@ -1,0 +1,123 @@
+//! Converts the plans of restores and recoveries.
+
+use nube_proto::v1;
+use nube_state::network::uplink;
+use nube_state::storage::restore::plan::{Disk, Fill, Plan};
+use nube_state::storage::restore::recovery;
+use nube_state::{DesiredState, Instance, Node, State};
+use nube_types::ProjectId;
+
+use super::id_or_empty;
+
+fn project_name(state: &State, project: ProjectId) -> String {
+    id_or_empty(state.projects.get(&project).map(|project| &project.name))
+}
+
+fn disk(
+    state: &State,
+    project: ProjectId,
+    instance: Option<&Instance>,
+    disk: &Disk<'_>,
+) -> v1::RestoredDisk {
+    let fill = match disk.fill {
+        Fill::Backup(_) => v1::DiskFill::Backup,
+        Fill::Image => v1::DiskFill::Image,
+        Fill::Unchanged => v1::DiskFill::Unchanged,
+        Fill::Lost => v1::DiskFill::Lost,
+    };
+    let backup = disk.fill.backup();
+    v1::RestoredDisk {
+        project_name: project_name(state, project),
+        instance_id: id_or_empty(instance.map(|instance| instance.id)),
+        instance_name: id_or_empty(instance.map(|instance| &instance.name)),
+        volume_id: id_or_empty(disk.volume.map(|volume| volume.id)),
+        volume_name: id_or_empty(disk.volume.map(|volume| &volume.name)),
+        fill: fill.into(),
+        backup_id: id_or_empty(backup.map(|backup| backup.id)),
+        backup_name: id_or_empty(backup.map(|backup| &backup.name)),
+        backup_created_at_ms: backup.map_or(0, |backup| backup.created_at.0),
+    }
+}
+
+pub fn plan(state: &State, plan: &Plan<'_>) -> v1::RestorePlan {
+    let instance = plan.instance;
+    v1::RestorePlan {
+        instance_id: instance.id.to_string(),
+        instance_name: instance.name.to_string(),
+        host_lost: plan.is_recovery,
+        disks: plan
+            .disks()
+            .map(|planned| disk(state, instance.project, Some(instance), planned))
+            .collect(),
+    }
+}
+
+/// Describes the recovery of a host. `removed` is the state after the host's removal.
+pub fn recovery(
+    state: &State,
+    removed: &State,
+    host: &Node,
+    may_rebuild: bool,
+) -> v1::RecoveryPlan {
+    let node = host.facts.id;
+    let plans = recovery::plans(removed, node, may_rebuild);
+    let mut disks: Vec<_> = plans
+        .flat_map(|planned| plan(removed, &planned).disks)
+        .collect();
+    for (volume, backup) in recovery::lone_volumes(removed, node) {
+        let planned = Disk {
+            volume: Some(volume),
+            fill: backup.map_or(Fill::Lost, Fill::Backup),
+        };
+        disks.push(disk(removed, volume.project, None, &planned));
+    }
+    let has_data =
+        |disk: &v1::RestoredDisk| !matches!(disk.fill(), v1::DiskFill::Lost | v1::DiskFill::Image);
+    disks.sort_by_key(|disk| {
+        (
+            has_data(disk),
+            disk.project_name.clone(),
+            disk.instance_name.clone(),
+        )
+    });
+    v1::RecoveryPlan {
+        node_id: node.to_string(),
+        node_name: host.facts.name.to_string(),
+        reachable: host.reachable && !host.trust.gone,
+        disks,
+        effects: replaced_instances(state, host)
+            .chain(lost_ports(state, host))
+            .collect(),
+        operations: Vec::new(),
+    }
+}
+
+fn replaced_instances(state: &State, host: &Node) -> impl Iterator<Item = String> {
+    let instances = state.instances_on(host.facts.id);
+    let replaced = instances
+        .filter(|instance| !instance.keeps_disks() && instance.desired != DesiredState::Deleted);
+    replaced.map(|instance| {
+        let project = project_name(state, instance.project);
+        format!(
+            "{project}/{} is replaced with a new disk, as its policy demands",
+            instance.name
+        )
+    })
+}
+
+/// The exposed ports on the host's own address stop working, because no other host can take it over.
+fn lost_ports(state: &State, host: &Node) -> impl Iterator<Item = String> {
+    let ranges = uplink::current(state).port_ranges.iter();
+    let on_host = ranges.filter(|range| range.node == host.facts.id && !range.is_pooled);
+    let ports = on_host
+        .flat_map(|range| range.ports.exposed(state))
+        .filter_map(|id| state.exposed_ports.get(&id));
+    ports.map(|port| {
+        let project = project_name(state, port.project);
+        format!(
+            "{project}/{} loses {}, which was on this host; expose it again",
+            port.name,
+            port.public()
+        )
+    })
+}
