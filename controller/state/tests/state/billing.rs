@@ -3,7 +3,7 @@
 //! The modules in `settings` use the same cluster for labels, instance settings, SSH keys and
 //! scaling groups.
 
-mod archives;
+pub mod archives;
 mod budgets;
 mod catalog;
 mod clock;
@@ -166,7 +166,7 @@ impl TestCluster {
     }
 
     /// Seals and invoices every month that a leader of two hours would.
-    fn close(&mut self) {
+    pub fn close(&mut self) {
         loop {
             let commands = closing::plan(&self.state, 2 * HOUR_MS);
             if commands.is_empty() {

@@ -917,6 +917,17 @@ fn a_snapshot_with_volumes_has_its_bytes() {
 }
 
 #[test]
+fn a_snapshot_with_restores_has_its_bytes() {
+    let state = crate::storage::restore::recovered_state();
+    let bytes = codec::encode_snapshot(&state);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_restores.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
+#[test]
 fn a_snapshot_with_routes_has_its_bytes() {
     let state = routed_state();
     let bytes = codec::encode_snapshot(&state);
@@ -1055,6 +1066,7 @@ fn damaged_snapshots_never_panic() {
         grouped_state(),
         stored_state(),
         routed_state(),
+        crate::storage::restore::recovered_state(),
     ] {
         no_damage_panics(&state);
     }
@@ -1105,6 +1117,7 @@ fn rows_are_bound_to_their_keys_and_to_singletons() {
         grouped_state(),
         stored_state(),
         routed_state(),
+        crate::storage::restore::recovered_state(),
     ] {
         rows_are_bound(&state);
     }

@@ -22,6 +22,7 @@ use nube_state::cluster::hash_check::CheckStateHash;
 use nube_state::cluster::{clock, operation};
 use nube_state::command::{Command, Envelope, NewInstance, Observed, PowerAction};
 use nube_state::storage::image::DeleteImageVersions;
+use nube_state::storage::restore::recovery;
 use nube_state::{
     AccessRole, HostFailurePolicy, InstanceStage, InstanceState, Isolation, JoinRole, Network,
     Outcome, Quota, State, apply, codec, invariant,
@@ -235,10 +236,15 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 12] = [
+const CONSEQUENCES: [&str; 19] = [
+    "backup.damaged",
+    "backup.repaired",
+    "backup.suspect",
     "budget.threshold",
     "credit.exhausted",
+    "image.withdrawn",
     "instance.expire",
+    "instance.restored",
     "invoice.close",
     "invoice.issue",
     "operation.cancelled",
@@ -247,6 +253,8 @@ const CONSEQUENCES: [&str; 12] = [
     "scaling_group.failure",
     "scaling_group.replace",
     "scaling_group.scale",
+    "volume.displaced",
+    "volume.restored",
     "webhook.failed",
 ];
 
@@ -327,6 +335,12 @@ fn quota_and_audit_hold(
         // The user, the role and the key or the first login.
         Command::OnboardProject(_) | Command::LogIn(_) if effective => 3,
         Command::RecordOrder(_) | Command::RefuseLogin(_) if effective => 1,
+        // From cluster version 3, another seller sends buyers back for approval.
+        Command::SetSeller(_) => {
+            let actions = written.iter().map(|event| event.action.as_str());
+            let requests = actions.filter(|action| *action == "invoice.buyer_request");
+            requests.count()
+        }
         _ => 0,
     };
     let expected = further + usize::from(effective && envelope.request.is_some() && !internal);
@@ -502,8 +516,10 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         2 => settings::sequence(),
         1 => groups::sequence(),
         1 => storage::sequence(),
+        1 => storage::restores(),
         1 => routes::sequence(),
         1 => Just(fixture::recorded::by_version()[1].clone()),
+        1 => Just(billing::settings()),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);
@@ -637,7 +653,8 @@ fn agents_keep_to_themselves(
 
 /// C1: an instance gets a new placement only by a replacement, a move or, on the same host, by a
 /// snapshot restore or a rebuild. It changes its host only by a replacement from a fenced one, or
-/// by the report of a move's target. An eviction ends only by the old host's report or its removal.
+/// by the report of a move's target. A restore gives it a new placement on the same host, unless
+/// that is lost. An eviction ends only by the old host's report or its removal.
 fn hosts_change_by_replacement_or_move(
     before: &State,
     after: &State,
@@ -652,6 +669,13 @@ fn hosts_change_by_replacement_or_move(
             continue;
         }
         if matches!(command, Command::AdoptInstance(c) if c.id == instance.id) {
+            continue;
+        }
+        if matches!(command, Command::BeginRestore(_)) {
+            let is_lost = recovery::is_lost(before, instance);
+            prop_assert_eq!(now.node != instance.node, is_lost);
+            prop_assert_eq!(now.epoch.0, instance.epoch.0 + 1);
+            prop_assert_eq!(now.address, instance.address);
             continue;
         }
         let is_new_disk = matches!(

@@ -5,6 +5,7 @@ mod all_disks;
 mod bound;
 mod hardware;
 mod references;
+pub mod restore;
 
 use crate::fixture;
 use nube_billing::{Subject, UsageInterval};

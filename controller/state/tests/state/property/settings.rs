@@ -1,7 +1,7 @@
 //! Random edits of labels, instances and SSH keys, onboarding and logouts.
 
 use nube_state::command::{LaunchOptions, SetLabels};
-use nube_state::{Command, Kind};
+use nube_state::{Command, HostFailurePolicy, Kind};
 use nube_types::{AccessKeyId, ImageId, InstanceId, Mib, ProjectId, SshKeyId};
 use proptest::prelude::*;
 
@@ -66,11 +66,19 @@ fn update() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.1, Just(vec![8_u8; 5])),
         (keys(), keys(), any::<bool>(), revision()),
     );
-    parts.prop_map(|(id, name, protected, expires_at, user_data, rest)| {
+    let policies = vec![
+        HostFailurePolicy::Keep,
+        HostFailurePolicy::Replace,
+        HostFailurePolicy::Restore,
+    ];
+    let policy = prop::option::weighted(0.15, prop::sample::select(policies));
+    (parts, policy).prop_map(|(parts, policy)| {
+        let (id, name, protected, expires_at, user_data, rest) = parts;
         settings::update(id, |update| {
             update.name = name.map(|number| fixture::name(&format!("web-{number}")));
             (update.protected, update.expires_at) = (protected, expires_at);
             update.user_data_sealed = user_data;
+            update.on_host_failure = policy;
             (
                 update.add_keys,
                 update.remove_keys,
@@ -156,6 +164,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             devices: None,
             without_public_ipv6: false,
             behavior: None,
+            restore_delay_s: None,
         },
     );
     prop::option::weighted(0.2, options)

@@ -1,4 +1,4 @@
-//! The scenario of a volume, its backups and a move, with one interruption.
+//! The scenarios of a volume, its backups, a move and restores, each with one interruption.
 
 use nube_state::cluster::operation::moves::{self, Task};
 use nube_state::command::PowerAction;
@@ -20,6 +20,11 @@ pub fn is_internal(command: &Command) -> bool {
             | Command::ReportBackupProgress(..)
             | Command::FinishBackup(..)
             | Command::RunBackupSchedule(..)
+            | Command::ReportRestoreProgress(..)
+            | Command::BeginRestore(_)
+            | Command::ExpireLease(_)
+            | Command::InspectNode(_)
+            | Command::MarkFiles(_)
     )
 }
 
@@ -53,5 +58,17 @@ pub fn sequence() -> impl Strategy<Value = Vec<Command>> {
         let mut all = storage::scenario();
         all.insert(at.index(all.len()), command);
         all
+    })
+}
+
+/// The recorded restores, with one of their commands repeated out of turn.
+pub fn restores() -> impl Strategy<Value = Vec<Command>> {
+    let recorded = fixture::recorded::all().into_iter();
+    let restores = recorded.skip_while(|command| *command != fixture::raise_version(3));
+    let restores = Vec::from_iter(restores);
+    (select(restores.clone()), any::<Index>()).prop_map(move |(command, position)| {
+        let mut commands = restores.clone();
+        commands.insert(position.index(commands.len()), command);
+        commands
     })
 }

@@ -46,6 +46,7 @@ fn adopt_new(id: InstanceId, node: NodeId, mac: u64) -> Command {
             hardware: Hardware::default(),
             mtu: None,
             prefix: None,
+            root: None,
         }),
         ..adopt(id, node, 3)
     }))

@@ -38,6 +38,7 @@ fn start(number: u64) -> Command {
         origin: ROOT,
         name: None,
         all_disks: true,
+        reads_all: false,
     })
 }
 
@@ -115,6 +116,7 @@ fn each_schedule_deletes_only_its_own_backups() {
         origin: ROOT,
         plan: Some((EVERY_S, 1)),
         all_disks: true,
+        retention: None,
     });
     cluster.all([all_disks, Command::RunBackupSchedule(ROOT, OperationId(1))]);
     store(&mut cluster, 1);

@@ -21,6 +21,7 @@ fn backing_up(version: u32) -> TestCluster {
         origin: Origin::Instance(VM),
         name: None,
         all_disks: false,
+        reads_all: false,
     }));
     cluster
 }
