@@ -30,7 +30,7 @@ AddressService: RemoveAddressPool o
 AgentService: Attach A, FetchBlob A, Session A
 AwsService: GetAwsSettings v, UpdateAwsSettings a
 BackupService: CreateBackup m, DeleteBackup m, DeleteBackupSchedule m, GetBackup v, ListBackups v
-BackupService: ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
+BackupService: AcknowledgeBackup m, ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
 BillingService: CheckStorage o, VerifyBill v
 BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
@@ -71,7 +71,7 @@ NodeService: SetNodeOvercommit a
 OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperations v
 OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
-PeerService: Forward C, ReadClock C
+PeerService: CheckFile C, Forward C, ReadClock C
 PersonService: CancelInvitation p, ConfirmPerson a, CreateResetLink a, Invite p, ListInvitations p
 PersonService: RemoveUser p, ResetCodes a
 PrefixListService: CreatePrefixList m, DeletePrefixList m, ListPrefixLists v, UpdatePrefixList m
@@ -79,6 +79,7 @@ PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
+RestoreService: PreviewRecovery o, PreviewRestore v, RecoverNode a, RestoreInstance m
 RouteService: AttachGateway m, CreateGateway m, CreateRouteTable m, DeleteGateway m
 RouteService: DeleteRouteTable m, ListGateways v, ListRouteTables v, SetDefaultRoute m
 RouteService: SetAclEntry m, SetSubnetRouteTable m
@@ -154,6 +155,9 @@ impl World {
         })?;
         cloud.ctl(&["project", "create", "other"])?;
         let foreign = Self::populate_other(&cloud)?;
+        // A restore looks at its backup only once it has found its instance.
+        cloud.import("micro-container")?;
+        cloud.ctl(&["launch", "micro-container", "--name", "mine"])?;
         let apis = Self::apis(&cloud)?;
         // With the agent paused, only the test's calls can change the state.
         let agent = cloud.process("node-1")?;
@@ -513,6 +517,12 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
         }
         "ScalingGroupService/UpdateScalingGroup" => serde_json::json!({"scaling_group": nowhere}),
         "VolumeService/CreateVolume" => serde_json::json!({"name": "spoilt", "image": nowhere}),
+        "BackupService/SetBackupSchedule" => serde_json::json!({
+            "source": {"instance": "mine"}, "every_seconds": 300, "keep": 1
+        }),
+        "RestoreService/PreviewRestore" | "RestoreService/RestoreInstance" => {
+            serde_json::json!({"instance": "mine"})
+        }
         "NatGatewayService/CreateNatGateway" => {
             serde_json::json!({"name": "spoilt", "subnet": "default", "address": nowhere})
         }

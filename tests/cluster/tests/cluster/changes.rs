@@ -46,6 +46,15 @@ pub fn up(zones: &[&str]) -> Result<Cloud> {
     Ok(cloud)
 }
 
+/// Waits until a new cluster accepts the commands of a cluster version.
+pub fn await_version(cloud: &Cloud, version: i64) -> Result<()> {
+    eventually("the cluster version has risen", LIMIT, || {
+        let cluster = json(cloud, "cluster status")?;
+        ensure!(number(&cluster["cluster_version"])? >= version, "{cluster}");
+        Ok(())
+    })
+}
+
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
@@ -61,6 +70,16 @@ pub fn json(cloud: &Cloud, line: &str) -> Result<Value> {
 /// Standard error of a command that must exit with `code`.
 pub fn refused(cloud: &Cloud, line: &str, code: i32) -> Result<String> {
     cloud.try_ctl(&words(line))?.refused(code)
+}
+
+/// Runs a command that must exit with `code` and mention `cause`. Returns its standard error.
+pub fn refused_for(cloud: &Cloud, line: &str, code: i32, cause: &str) -> Result<String> {
+    let error = refused(cloud, line, code)?;
+    ensure!(
+        error.contains(cause),
+        "`{line}` does not say `{cause}`: {error}"
+    );
+    Ok(error)
 }
 
 fn text(value: &Value) -> Result<&str> {

@@ -1,4 +1,5 @@
 //! Tests of the control plane for instances, their types, launch templates and scaling groups.
 
+pub mod host_failure;
 pub mod replace;
 pub mod scaling_group;

@@ -14,6 +14,7 @@ mod model;
 mod networks;
 mod options;
 mod people;
+mod restores;
 mod settings;
 mod world;
 
@@ -30,7 +31,7 @@ type Action = fn(&mut World) -> Result<Played>;
 type Once = (&'static str, fn(&mut World) -> Result<()>);
 
 /// The actions of a history, each with its weight in the random choice.
-const ACTIONS: [(u32, Action); 36] = [
+const ACTIONS: [(u32, Action); 39] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -42,6 +43,7 @@ const ACTIONS: [(u32, Action); 36] = [
     (2, guests::rename),
     (3, guests::change_keys),
     (2, guests::change_tokens),
+    (2, guests::change_host_failure),
     (4, guests::delete),
     (4, guests::scale),
     (3, guests::suspend),
@@ -53,6 +55,8 @@ const ACTIONS: [(u32, Action); 36] = [
     (4, disks::clone),
     (4, disks::back_up),
     (4, disks::restore_backup),
+    (5, restores::in_place),
+    (1, restores::acknowledge),
     (3, disks::template),
     (3, networks::toggle_rule),
     (4, networks::address),
@@ -69,7 +73,7 @@ const ACTIONS: [(u32, Action); 36] = [
     (3, hosts::restore_cluster),
 ];
 /// Methods that chance may leave out, with the actions that lead to them.
-const RARE: [(&str, Action); 23] = [
+const RARE: [(&str, Action); 24] = [
     ("SleepInstance", guests::sleep),
     ("WakeInstance", guests::wake),
     ("ResizeInstance", guests::resize),
@@ -85,6 +89,7 @@ const RARE: [(&str, Action); 23] = [
     ("CreateSnapshot RestoreSnapshot StartCopy", disks::snapshot),
     ("CloneInstance", disks::clone),
     ("CreateBackup", disks::back_up),
+    ("RestoreInstance", restores::in_place),
     ("CreateImage", disks::template),
     ("RemoveSecurityRule", networks::toggle_rule),
     ("DisassociateAddress", networks::address),
@@ -98,7 +103,7 @@ const RARE: [(&str, Action); 23] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 17] = [
+const ONCE: [Once; 18] = [
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
     ("reset_password", people::reset_password),
@@ -114,6 +119,7 @@ const ONCE: [Once; 17] = [
     ("expose_more", options::expose_more),
     ("revoke_lan", options::revoke_lan),
     ("power_off", options::power_off),
+    ("fail_over", restores::fail_over),
     ("grow_group", aws::grow_group),
     ("disturb_flows", flows::disturb),
 ];
@@ -239,6 +245,37 @@ fn open_flows_pass_where_they_are_explained() -> Result<()> {
     let history = |world: &mut World| {
         flows::open(world)?;
         flows::disturb(world)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
+/// A short history reaches few of these cases by chance.
+#[test]
+#[ignore = "suite storage"]
+fn restored_disks_match_the_model() -> Result<()> {
+    let history = |world: &mut World| {
+        let actions: [Action; 13] = [
+            disks::launch_with_volume,
+            restores::in_place,
+            guests::change_host_failure,
+            guests::resize,
+            guests::rebuild,
+            restores::in_place,
+            restores::acknowledge,
+            restores::while_stopped,
+            disks::launch_with_volume,
+            restores::in_place,
+            restores::of_boot_volume,
+            hosts::relocate,
+            restores::in_place,
+        ];
+        for (step, action) in (1..).zip(actions) {
+            let played = action(world).with_context(|| format!("step {step}"))?;
+            ensure!(played.is_some(), "step {step} does not apply");
+        }
+        restores::fail_over(world)?;
+        check::everything(world)?;
+        check::nothing_is_left(world)
     };
     play(1, 0, false, history).map(drop)
 }

@@ -297,7 +297,15 @@ const CALLS: &[(&str, &str)] = &[
     ),
     (
         "BackupService/CreateBackup",
-        r#"{"source": {"instance": "once"}, "name": "nightly"}"#,
+        r#"{"source": {"instance": "once"}, "name": "nightly", "full": true}"#,
+    ),
+    (
+        "BackupService/AcknowledgeBackup",
+        r#"{"backup": "nightly"}"#,
+    ),
+    (
+        "RestoreService/RestoreInstance",
+        r#"{"instance": "once", "backup": "nightly"}"#,
     ),
     ("BackupService/DeleteBackup", r#"{"backup": "nightly"}"#),
     (
@@ -354,7 +362,7 @@ const CALLS: &[(&str, &str)] = &[
     ),
     (
         "BackupService/SetBackupSchedule",
-        r#"{"source": {"volume": "data"}, "every_seconds": 900, "keep": 1}"#,
+        r#"{"source": {"volume": "data"}, "every_seconds": 300, "keep": 1, "keep_daily": 7}"#,
     ),
     (
         "BackupService/DeleteBackupSchedule",
@@ -468,10 +476,14 @@ const CALLS: &[(&str, &str)] = &[
     ),
     // Locks `cloudctl` out, so the caller has to issue a new certificate afterwards.
     ("ClusterService/RevokeOperatorCertificates", "{}"),
-    // Last, because no other call finds a host afterwards.
+    // These come last, because no other call finds a host afterwards.
     (
         "NodeService/RemoveNode",
         r#"{"node": "node-1", "force": true}"#,
+    ),
+    (
+        "RestoreService/RecoverNode",
+        r#"{"node": "node-1", "from_image": true}"#,
     ),
 ];
 
@@ -716,6 +728,11 @@ async fn follow_up(
             "$mail",
             queued.first().context("a mail")?.id.clone(),
         )));
+    }
+    // The next row deletes the backup, which would end a restore that has not begun.
+    if name == "RestoreService/RestoreInstance" {
+        let id = seen.iter().rfind(|text| text.starts_with("op-"));
+        cloud.ctl(&["operation", "wait", id.context("an operation")?])?;
     }
     // A task commits as its caller, which would look like the trace of a later dry run.
     if name.starts_with("TaskService/") {

@@ -124,12 +124,18 @@ fn bad_sizes_and_foreign_groups(cloud: &Cloud, theirs: &str) -> Result<()> {
 /// `cloudctl` has no options for these fields.
 fn bad_templates(cloud: &Cloud) -> Result<()> {
     type Edit = fn(&mut v1::LaunchInstancesRequest);
-    let edits: [(&str, Edit); 4] = [
+    let edits: [(&str, Edit); 6] = [
         ("template.name", |template| template.name = "one".into()),
         ("template.count", |template| template.count = 2),
         ("template.node", |template| template.node = "node-1".into()),
         ("template.delete_protection", |template| {
             template.delete_protection = true
+        }),
+        ("template.on_host_failure", |template| {
+            template.set_on_host_failure(v1::HostFailurePolicy::Restore)
+        }),
+        ("template.restore_delay_seconds", |template| {
+            template.restore_delay_seconds = 600
         }),
     ];
     let api = Api::operator(cloud)?;

@@ -12,12 +12,12 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Disk, kernel and initrd of the micro image.
 const FILES: usize = 3;
-const SIZE: Size = Size {
+pub const SIZE: Size = Size {
     controllers: 3,
     nodes: 1,
 };
 
-fn home(cloud: &Cloud, number: u32) -> PathBuf {
+pub fn home(cloud: &Cloud, number: u32) -> PathBuf {
     cloud.dir().join(format!("controller-{number}"))
 }
 
@@ -48,8 +48,8 @@ impl Drop for Small {
     }
 }
 
-/// Gives each controller its own image directory. The third one's is too small.
-fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
+/// Kills the controllers, and gives each its own image directory for its next start.
+pub fn stop_and_separate(cloud: &Cloud) -> anyhow::Result<()> {
     for number in 1..=SIZE.controllers {
         cloud.process(&format!("controller-{number}"))?.kill()?;
         let path = home(cloud, number).join("controller.toml");
@@ -59,6 +59,12 @@ fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
         anyhow::ensure!(text.contains(shared), "{text}");
         fs::write(&path, text.replace(shared, own))?;
     }
+    Ok(())
+}
+
+/// Gives each controller its own image directory. The third one's is too small.
+fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
+    stop_and_separate(cloud)?;
     let small = Small::mount(home(cloud, 3).join("images"))?;
     cloud.start()?;
     Ok(small)

@@ -71,6 +71,17 @@ pub fn lists(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Nothing in a history damages a file, and a full read finds no change that a bitmap has missed.
+fn backups_are_sound(world: &World) -> Result<()> {
+    let listed = world.json("backup list")?;
+    for backup in listed["backups"].as_array().context("backups")? {
+        for flag in ["damaged", "suspect", "held"] {
+            ensure!(backup[flag] == false, "it is {flag}: {backup}");
+        }
+    }
+    Ok(())
+}
+
 pub fn ssh(world: &World, guest: &Guest, key: &str, script: &str) -> Result<String> {
     let key = world.file(key);
     let name = &guest.name;
@@ -94,6 +105,10 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
         let is_settled = instance["generation"] == instance["applied_generation"];
         ensure!(
             is_settled && text(&instance, "state")?.ends_with(expected),
+            "{instance}"
+        );
+        ensure!(
+            instance["restore_delay_seconds"] == guest.restore_delay_s,
             "{instance}"
         );
         text(&instance, "private_ip")
@@ -279,6 +294,7 @@ pub fn everything(world: &mut World) -> Result<()> {
         })?;
     }
     lists(world)?;
+    backups_are_sound(world)?;
     paths(world)?;
     super::people::check(world)?;
     super::settings::check(world)?;

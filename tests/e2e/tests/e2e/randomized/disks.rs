@@ -1,10 +1,12 @@
 //! Actions on volumes, snapshots, clones, backups and the tenant's images.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
 
 use super::guests::{self, is_copyable, is_own};
-use super::model::{Backup, Guest, Volume};
+use super::model::{Backup, Disk, Guest, RootBackup, Volume};
 use super::world::{Played, World, or_skip};
 
 const EACH_MAX: usize = 3;
@@ -140,9 +142,7 @@ pub fn snapshot(world: &mut World) -> Result<Played> {
             "snapshot restore {name} --wait --wait-timeout 150"
         ))?;
     }
-    let restored = world.model.guest(&id);
-    (restored.disk, restored.template) = (disk, None);
-    restored.awaits_disk = true;
+    world.model.guest(&id).replace_disk(disk);
     world.changed(&id)
 }
 
@@ -165,48 +165,95 @@ pub fn clone(world: &mut World) -> Result<Played> {
     })
 }
 
+/// A backup of a template's guest would keep that image in use.
+pub fn can_be_backed_up(guest: &Guest) -> bool {
+    guest.template.is_none() && !guest.awaits_disk
+}
+
 pub fn back_up(world: &mut World) -> Result<Played> {
     or_skip!((world.model.backups.len() < EACH_MAX).then_some(()));
     let volume = any_volume(world).filter(|(_, volume)| volume.data.is_some() && world.chance(50));
-    let mut parts = Vec::new();
-    let (disk, backup) = match volume {
-        Some((name, volume)) => (format!("--volume {name}"), Backup::Volume(volume)),
-        None => {
-            // A backup of a template's guest would keep that image in use.
-            let guest =
-                or_skip!(world.guest(|guest| guest.template.is_none() && !guest.awaits_disk));
-            parts = attached(world, &guest);
-            (
-                format!("{} --all-disks", guest.name),
-                Backup::Root(guest.disk),
-            )
-        }
-    };
+    if let Some((source, volume)) = volume {
+        let name = create_backup(world, &format!("--volume {source}"))?;
+        world.model.backups.insert(name, Backup::Volume(volume));
+        return Ok(Some(()));
+    }
+    let guest = or_skip!(world.guest(can_be_backed_up));
+    back_up_guest(world, &guest)?;
+    Ok(Some(()))
+}
+
+/// Returns the name of the new backup.
+fn create_backup(world: &mut World, source: &str) -> Result<String> {
     let name = world.fresh("backup-");
+    let is_full = world.chance(30);
+    let full = if is_full { "--full" } else { "" };
     world.ok(&format!(
-        "backup create {disk} --name {name} --wait-timeout 300"
+        "backup create {source} --name {name} {full} --wait-timeout 300"
     ))?;
     world.bill(&format!("backup show {name}"))?;
     let shown = world.json(&format!("backup show {name}"))?;
+    ensure!(!is_full || shown["from_bitmap"] == false, "{shown}");
+    Ok(name)
+}
+
+/// Backs up all disks of a guest. Returns the name of the root disk's backup.
+pub fn back_up_guest(world: &mut World, guest: &Guest) -> Result<String> {
+    let mut volumes = attached(world, guest);
+    let name = create_backup(world, &format!("{} --all-disks", guest.name))?;
+    let shown = world.json(&format!("backup show {name}"))?;
     let disks = shown["instance"]["disks"].as_array().into_iter().flatten();
+    let mut parts = BTreeMap::new();
     for part in disks.skip(1) {
         let part = text(part, "backup_name")?;
         let source = world.field(&format!("backup show {part}"), "source_name")?;
-        let at = parts.iter().position(|(volume, _)| *volume == source);
-        let (_, volume) = parts.remove(at.context("the guest does not have this volume")?);
+        let at = volumes.iter().position(|(volume, _)| *volume == source);
+        let (_, volume) = volumes.remove(at.context("the guest does not have this volume")?);
         world.bill(&format!("backup show {part}"))?;
-        world.model.backups.insert(part, Backup::Volume(volume));
+        world
+            .model
+            .backups
+            .insert(part.clone(), Backup::Volume(volume));
+        parts.insert(source, part);
     }
-    ensure!(parts.is_empty(), "{name} lacks {parts:?}");
-    world.model.backups.insert(name, backup);
-    Ok(Some(()))
+    ensure!(volumes.is_empty(), "{name} lacks {volumes:?}");
+    let root = RootBackup {
+        disk: world.model.guest(&guest.id).disk.clone(),
+        guest_id: guest.id.clone(),
+        number: world.next_number(),
+        parts,
+    };
+    world.model.backups.insert(name.clone(), Backup::Root(root));
+    Ok(name)
+}
+
+/// Deletes a backup, which is refused while a stopped guest awaits it.
+pub fn delete_backup(world: &mut World, name: &str) -> Result<()> {
+    let delete = format!("backup delete {name}");
+    if let Some(guest) = world.guest(|guest| guest.awaited_backup.as_deref() == Some(name)) {
+        return world.refused(&delete, &guest.name);
+    }
+    world.ok(&delete)?;
+    world.model.backups.remove(name);
+    Ok(())
+}
+
+/// Launches a guest from a volume that was made of a root disk's backup.
+pub fn launch_from_volume(world: &mut World, volume: String, disk: Disk) -> Result<Played> {
+    let source = format!("--boot-volume {volume}");
+    let guest = Guest {
+        disk,
+        root_volume: Some(volume),
+        ..Guest::default()
+    };
+    guests::launch_from(world, &source, guest)
 }
 
 /// Sometimes deletes the backup before its volume is filled.
 pub fn restore_backup(world: &mut World) -> Result<Played> {
     let (name, backup) = or_skip!(world.any(world.model.backups.clone()));
     let has_room = match &backup {
-        Backup::Root(disk) => world.has_room(disk.is_vm),
+        Backup::Root(root) => world.has_room(root.disk.is_vm),
         Backup::Volume(_) => world.model.volumes.len() <= EACH_MAX,
     };
     let volume = world.fresh("volume-");
@@ -215,8 +262,7 @@ pub fn restore_backup(world: &mut World) -> Result<Played> {
         world.bill(&format!("volume show {volume}"))?;
     }
     if !has_room || world.chance(50) {
-        world.ok(&format!("backup delete {name}"))?;
-        world.model.backups.remove(&name);
+        delete_backup(world, &name)?;
     }
     match backup {
         _ if !has_room => Ok(Some(())),
@@ -227,15 +273,7 @@ pub fn restore_backup(world: &mut World) -> Result<Played> {
                 .insert(volume, Volume { user: None, ..held });
             Ok(Some(()))
         }
-        Backup::Root(disk) => {
-            let source = format!("--boot-volume {volume}");
-            let guest = Guest {
-                disk,
-                root_volume: Some(volume),
-                ..Guest::default()
-            };
-            guests::launch_from(world, &source, guest)
-        }
+        Backup::Root(root) => launch_from_volume(world, volume, root.disk),
     }
 }
 

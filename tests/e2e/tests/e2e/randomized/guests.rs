@@ -8,6 +8,9 @@ use super::model::{Disk, Guest, KEYS, SUBNETS};
 use super::world::{Played, World, or_skip};
 use crate::billing::accounting::{SLOW_BUTTON, stop_is_billed};
 
+/// These delays outlast every outage of the controllers in a history.
+const RESTORE_DELAYS_S: [u32; 2] = [600, 3_600];
+
 fn shared_image(is_vm: bool) -> &'static str {
     match is_vm {
         true => "default/micro",
@@ -55,14 +58,43 @@ pub fn launch_from(world: &mut World, source: &str, mut guest: Guest) -> Result<
     guest.subnet = world.random.random_range(0..SUBNETS.len());
     guest.is_strict = world.chance(30);
     guest.keys = [KEYS[0]].into();
+    let delay_s = world.any(RESTORE_DELAYS_S).filter(|_| world.chance(30));
+    guest.restore_delay_s = delay_s.unwrap_or(0);
+    let policy = host_failure_options(guest.restore_delay_s);
     let name = &guest.name;
     let subnet = SUBNETS[guest.subnet];
     let group = if guest.is_strict { "strict" } else { "default" };
     world.ok(&format!(
         "launch {source} --name {name} --ssh-key first --label app=web {subnet} \
-         --security-group {group} --wait running"
+         --security-group {group} {policy} --wait running"
     ))?;
     world.arrived(guest)
+}
+
+fn host_failure_options(restore_delay_s: u32) -> String {
+    match restore_delay_s {
+        0 => "--on-host-failure keep".to_owned(),
+        seconds => format!("--on-host-failure restore --restore-delay {seconds}s"),
+    }
+}
+
+/// A running guest is stopped for the change, because it gets its lease at its start.
+pub fn change_host_failure(world: &mut World) -> Result<Played> {
+    let guest = or_skip!(world.guest(is_own));
+    let delays_s = RESTORE_DELAYS_S.into_iter().chain([0]);
+    let delay_s = or_skip!(world.any(delays_s.filter(|delay_s| *delay_s != guest.restore_delay_s)));
+    let name = &guest.name;
+    let update = format!("update {name} {}", host_failure_options(delay_s));
+    if guest.is_running {
+        world.refused(&update, "stop it")?;
+        world.ok(&format!("stop {name} --wait --wait-timeout 150"))?;
+    }
+    world.ok(&update)?;
+    if guest.is_running {
+        world.ok(&format!("start {name} --wait --wait-timeout 150"))?;
+    }
+    world.model.guest(&guest.id).restore_delay_s = delay_s;
+    world.changed(&guest.id)
 }
 
 pub fn write(world: &mut World) -> Result<Played> {
@@ -181,16 +213,17 @@ pub fn resize_now(world: &mut World, guest: &Guest) -> Result<()> {
 
 pub fn rebuild(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
+    rebuild_now(world, &guest)
+}
+
+pub fn rebuild_now(world: &mut World, guest: &Guest) -> Result<Played> {
     let name = &guest.name;
     let image = shared_image(guest.disk.is_vm);
-    let line = format!("rebuild {name} {image} --yes --wait running");
-    if let Some(volume) = &guest.root_volume {
-        return world.refused(&line, volume).map(Some);
-    }
-    world.ok(&line)?;
-    let rebuilt = world.model.guest(&guest.id);
-    (rebuilt.disk.data, rebuilt.template) = (String::new(), None);
-    rebuilt.awaits_disk = true;
+    world.ok(&format!("rebuild {name} {image} --yes --wait running"))?;
+    world.model.guest(&guest.id).replace_disk(Disk {
+        data: String::new(),
+        is_vm: guest.disk.is_vm,
+    });
     world.changed(&guest.id)
 }
 

@@ -79,9 +79,10 @@ fn change_after_backup(world: &mut World) -> Result<()> {
     if world.chance(50) {
         guests::launch(world)?;
     }
-    // The host does not know a guest's security groups.
+    // The host does not know a guest's security groups, and an adopted guest has the policy `keep`.
     for guest in world.model.guests.iter_mut().skip(known) {
         guest.is_strict = false;
+        guest.restore_delay_s = 0;
     }
     Ok(())
 }

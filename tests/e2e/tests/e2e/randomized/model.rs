@@ -29,6 +29,10 @@ pub struct Guest {
     pub is_running: bool,
     /// The guest was rebuilt or restored while stopped, and gets that disk at its next start.
     pub awaits_disk: bool,
+    /// The backup that the guest's own disk awaits, which cannot be deleted meanwhile.
+    pub awaited_backup: Option<String>,
+    /// The delay of `--on-host-failure restore`, or 0 for the policy `keep`.
+    pub restore_delay_s: u32,
     pub keys: BTreeSet<&'static str>,
     /// An index of [`SUBNETS`].
     pub subnet: usize,
@@ -54,8 +58,18 @@ pub struct Volume {
 
 #[derive(Debug, Clone)]
 pub enum Backup {
-    Root(Disk),
+    Root(RootBackup),
     Volume(Volume),
+}
+
+#[derive(Debug, Clone)]
+pub struct RootBackup {
+    pub disk: Disk,
+    pub guest_id: String,
+    /// A later backup has a higher number.
+    pub number: u32,
+    /// The backups that were taken at the same instant, by the names of their volumes.
+    pub parts: BTreeMap<String, String>,
 }
 
 /// What the operator has set for a month's invoice. Amounts are in whole units.
@@ -103,6 +117,14 @@ pub struct Model {
 }
 
 impl Guest {
+    /// Gives the guest another root disk, which it has from its next start on.
+    pub fn replace_disk(&mut self, disk: Disk) {
+        self.disk = disk;
+        self.template = None;
+        self.awaits_disk = true;
+        self.awaited_backup = None;
+    }
+
     pub fn network(&self) -> &'static str {
         ["default", "lab", "lab", "lan"][self.subnet]
     }
@@ -112,6 +134,20 @@ impl Model {
     pub fn guest(&mut self, id: &str) -> &mut Guest {
         let found = self.guests.iter_mut().find(|guest| guest.id == id);
         found.expect("an action names only guests of the model")
+    }
+
+    /// Returns the backups of root disks with their names, oldest first.
+    pub fn root_backups(&self) -> Vec<(String, RootBackup)> {
+        let roots = self
+            .backups
+            .iter()
+            .filter_map(|(name, backup)| match backup {
+                Backup::Root(root) => Some((name.clone(), root.clone())),
+                Backup::Volume(_) => None,
+            });
+        let mut roots: Vec<_> = roots.collect();
+        roots.sort_by_key(|(_, root)| root.number);
+        roots
     }
 
     pub fn forget(&mut self, id: &str) {

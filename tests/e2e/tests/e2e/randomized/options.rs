@@ -10,10 +10,10 @@ use super::check::{self, until};
 use super::model::{Guest, KEYS};
 use super::world::World;
 
-const CONTAINER: &str = "default/micro-container";
+pub const CONTAINER: &str = "default/micro-container";
 
 /// `action` gets the guest's id.
-fn with_guest(
+pub fn with_guest(
     world: &mut World,
     source: &str,
     action: fn(&mut World, &str) -> Result<()>,

@@ -216,8 +216,13 @@ impl World {
 
     /// Returns a name that was never used.
     pub fn fresh(&mut self, prefix: &str) -> String {
+        format!("{prefix}{}", self.next_number())
+    }
+
+    /// Returns a number that is higher than all earlier ones.
+    pub fn next_number(&mut self) -> u32 {
         self.names += 1;
-        format!("{prefix}{}", self.names)
+        self.names
     }
 
     pub fn chance(&mut self, percent: u32) -> bool {
@@ -276,7 +281,10 @@ impl World {
 
     pub fn changed(&mut self, id: &str) -> Result<Played> {
         let guest = self.model.guest(id);
-        guest.awaits_disk &= !guest.is_running;
+        if guest.is_running {
+            guest.awaits_disk = false;
+            guest.awaited_backup = None;
+        }
         let guest = guest.clone();
         super::check::guest(self, &guest).map(Some)
     }
