@@ -516,19 +516,25 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
             serde_json::json!({"name": "spoilt", "template": {"image": nowhere}})
         }
         "ScalingGroupService/UpdateScalingGroup" => serde_json::json!({"scaling_group": nowhere}),
-        "VolumeService/CreateVolume" => serde_json::json!({"name": "spoilt", "image": nowhere}),
-        "BackupService/SetBackupSchedule" => serde_json::json!({
-            "source": {"instance": "mine"}, "every_seconds": 300, "keep": 1
-        }),
-        "RestoreService/PreviewRestore" | "RestoreService/RestoreInstance" => {
-            serde_json::json!({"instance": "mine"})
-        }
         "NatGatewayService/CreateNatGateway" => {
             serde_json::json!({"name": "spoilt", "subnet": "default", "address": nowhere})
         }
         "RouteService/SetAclEntry" => serde_json::json!({"entry": {"number": 200}}),
         "NetworkService/ExplainPath" => {
             serde_json::json!({"from": nowhere, "to": nowhere, "port": 80})
+        }
+        other => storage_base(other),
+    }
+}
+
+fn storage_base(method: &str) -> serde_json::Value {
+    match method {
+        "VolumeService/CreateVolume" => serde_json::json!({"name": "spoilt", "image": "nowhere"}),
+        "BackupService/SetBackupSchedule" => serde_json::json!({
+            "source": {"instance": "mine"}, "every_seconds": 300, "keep": 1
+        }),
+        "RestoreService/PreviewRestore" | "RestoreService/RestoreInstance" => {
+            serde_json::json!({"instance": "mine"})
         }
         other => billing_base(other),
     }
