@@ -50,6 +50,9 @@ pub struct Displaced {
     pub boot: Option<Boot>,
     #[n(8)]
     pub at: TimestampMs,
+    /// An instance's last placement on the host, or 0 for a volume.
+    #[n(9)]
+    pub last_epoch: PlacementEpoch,
 }
 
 impl Record for Displaced {
@@ -135,6 +138,7 @@ pub(crate) fn record_instance(state: &mut State, instance: &Instance) {
         image: Some(instance.image),
         boot: Some(hardware::boot_of(state, instance)),
         at: state.time,
+        last_epoch: instance.epoch,
     };
     state.displaced.put(record);
 }
@@ -158,6 +162,7 @@ pub(crate) fn record_volume(state: &mut State, volume: &Volume) {
         image: volume.image,
         boot: volume.boot.clone(),
         at: state.time,
+        last_epoch: PlacementEpoch(0),
     });
 }
 
@@ -276,9 +281,14 @@ fn free_name(state: &State, record: &Displaced) -> Option<Name> {
 /// Has the host remove what is left of a displaced disk, once its volume is made or deleted.
 /// `has_old_file` is false after a volume's file was renamed.
 pub(crate) fn release(state: &mut State, node: NodeId, from: DisplacedFrom, has_old_file: bool) {
-    state.displaced.remove(&(from.node, from.disk));
+    let key = (from.node, from.disk);
+    // A stopped instance keeps the disk of an earlier placement until it starts, and its host
+    // ignores an order for any placement before the last that it was told of.
+    let record = state.displaced.get(&key);
+    let epoch = record.map_or(from.epoch, |record| record.last_epoch.max(from.epoch));
+    state.displaced.remove(&key);
     let is_left = has_old_file || matches!(from.disk, Origin::Instance(_));
     if is_left && !adoption::is_placed_on(state, node, from.disk) {
-        adoption::order_discard(state, node, from.disk, from.epoch);
+        adoption::order_discard(state, node, from.disk, epoch);
     }
 }

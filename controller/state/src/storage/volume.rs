@@ -492,10 +492,8 @@ pub(crate) fn assign(state: &mut State, volume: &mut Volume, node: NodeId) {
 
 /// Returns why a host lacks the space for more local volumes, or `None` if it has it.
 pub(crate) fn why_no_space(state: &State, node: NodeId, more: Mib) -> Option<String> {
-    let total = state
-        .nodes
-        .get(&node)
-        .map_or(Mib(0), Node::disk_promised_max);
+    let host = state.nodes.get(&node);
+    let total = host.map_or(Mib(0), Node::disk_promised_max);
     let free = total.0.saturating_sub(state.node_use(node).disk.0);
     (more.0 > free).then(|| format!("its disk has no space for {more} more"))
 }

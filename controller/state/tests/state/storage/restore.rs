@@ -9,6 +9,7 @@ mod lease;
 mod random;
 mod recovery;
 mod root_volume;
+mod steps;
 
 use nube_state::cluster::operation::Status;
 use nube_state::cluster::version;

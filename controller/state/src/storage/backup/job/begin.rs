@@ -178,10 +178,6 @@ fn plan(
         part_of,
         reads_all: command.reads_all,
     });
-    Ok(Operation::new(
-        state,
-        id,
-        (project, origin, disk.name),
-        work,
-    ))
+    let subject = (project, origin, disk.name);
+    Ok(Operation::new(state, id, subject, work))
 }

@@ -158,6 +158,22 @@ fn a_restored_disk_is_kept_although_its_start_was_never_reported() {
 }
 
 #[test]
+fn the_old_disk_is_discarded_in_the_last_placement_that_its_host_knows() {
+    let mut cloud = server(HostFailurePolicy::Restore);
+    cloud.back_up(OWN_DISK);
+    cloud.done(fixture::settings::rebuild(VM, IMAGE, None));
+    cloud.fence(HOME);
+    cloud.expire_lease(VM);
+    cloud.finish_restore(VM, SPARE);
+    cloud.connect(HOME);
+    // The host still has the disk of the first placement.
+    cloud.inspect(HOME, HOME, &[OWN_DISK]);
+    cloud.report_volumes(HOME);
+    let eviction = cloud.state().evictions.get(&(VM, HOME)).expect("a discard");
+    assert_eq!(eviction.epoch, PlacementEpoch(2));
+}
+
+#[test]
 fn an_instance_that_booted_from_a_volume_leaves_only_that_volume() {
     let mut cloud = Cloud::new();
     cloud.launch_from_volume(VM, (DATA, Backend::Local), HostFailurePolicy::Keep);
