@@ -9,6 +9,7 @@ pub mod links;
 pub mod moves;
 pub mod process;
 mod removal;
+mod restores;
 pub mod sleep;
 mod storage;
 pub mod volumes;
@@ -38,6 +39,8 @@ pub struct Agent {
     pub clock: Clock,
     /// The whole host is paused until this time.
     pub paused_until_ms: u64,
+    /// The end of another fault does not reconnect the host before this time.
+    pub away_until_ms: u64,
     /// Whether the agent sends false reports.
     pub lies: bool,
     pub(crate) fate: Fate,
@@ -68,6 +71,7 @@ impl Agent {
             process: None,
             clock: Clock::default(),
             paused_until_ms: 0,
+            away_until_ms: 0,
             lies: false,
             fate: Fate::Stays,
         }
@@ -82,8 +86,8 @@ impl Agent {
     /// real agent makes the same check before it spawns a guest.
     pub fn comes_too_late(&self, instance: InstanceId, now_ms: u64) -> bool {
         let guest = self.host.guests.get(&instance);
-        let leased = guest.is_some_and(|guest| guest.spec.leased);
-        leased && self.boottime_ms(now_ms) >= self.host.deadline_ms
+        let lease_end_ms = guest.and_then(|guest| self.host.lease_end_ms(guest));
+        lease_end_ms.is_some_and(|end_ms| self.boottime_ms(now_ms) >= end_ms)
     }
 
     /// Time on the host's own clock, which keeps running while the host is paused, like

@@ -5,6 +5,7 @@ pub mod billing;
 pub mod groups;
 pub mod networks;
 pub mod ops;
+pub mod restores;
 pub mod settings;
 pub mod site;
 pub mod storage;

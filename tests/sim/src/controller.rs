@@ -7,6 +7,7 @@ pub mod groups;
 pub mod leader;
 pub mod lifecycle;
 pub mod raft;
+pub mod restores;
 pub mod sessions;
 pub mod storage;
 

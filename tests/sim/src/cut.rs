@@ -22,6 +22,9 @@ pub struct Cut {
     /// and membership changes
     #[arg(long)]
     pub harsh: bool,
+    /// Use restores and long outages of hosts, even if the seed has none
+    #[arg(long)]
+    pub restores: bool,
     /// Kinds of faults to disable, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = Faults::names())]
     pub without: Vec<String>,
@@ -58,6 +61,9 @@ impl Cut {
         }
         if self.harsh {
             options.push("--harsh".to_owned());
+        }
+        if self.restores {
+            options.push("--restores".to_owned());
         }
         if !self.without.is_empty() {
             options.push(format!("--without={}", self.without.join(",")));
@@ -270,6 +276,7 @@ mod test {
         let cut = Cut {
             mode: Some(Mode::Unlimited),
             harsh: true,
+            restores: true,
             without: vec!["rot".to_owned(), "pauses".to_owned()],
             only_faults: Some(vec![0, 7, 12]),
             trouble_ms: Some(1_500),

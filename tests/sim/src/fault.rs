@@ -3,6 +3,7 @@
 use nube_agent::sandbox::watch::GuestExit;
 use nube_consensus::Input;
 use rand::Rng;
+use rand::seq::IteratorRandom;
 
 use crate::network::HOST;
 use crate::numbers::Owner;
@@ -10,7 +11,8 @@ use crate::pause::Machine;
 use crate::scenario::Faults;
 use crate::world::{Event, World};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The faults of controllers come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Partition,
     OneWay,
@@ -33,6 +35,13 @@ enum Kind {
     GuestEnds,
     Lie,
     HostDiskFull,
+    HostOutage,
+}
+
+impl Kind {
+    fn is_on_host(self) -> bool {
+        self > Self::Rot
+    }
 }
 
 fn kinds(faults: &Faults) -> Vec<Kind> {
@@ -58,6 +67,7 @@ fn kinds(faults: &Faults) -> Vec<Kind> {
         (faults.guest_ends, Kind::GuestEnds),
         (faults.lying_agents, Kind::Lie),
         (faults.full_host_disks, Kind::HostDiskFull),
+        (faults.host_outages, Kind::HostOutage),
     ];
     kinds
         .into_iter()
@@ -86,7 +96,8 @@ impl World {
         // the others stay the same.
         let only = self.scenario.only.as_ref();
         let left_out = only.is_some_and(|only| !only.contains(&self.troubles));
-        if left_out || !kinds(&self.scenario.faults).contains(&kind) {
+        let is_spared = self.scenario.spares_controllers && self.has_outage() && !kind.is_on_host();
+        if left_out || is_spared || !kinds(&self.scenario.faults).contains(&kind) {
             return;
         }
         self.happened.push(self.troubles);
@@ -255,6 +266,7 @@ impl World {
                 let ms = self.random.random_range(1_000..60_000);
                 self.after(ms, Event::HostBack { agent });
             }
+            Kind::HostOutage => self.begin_outage(),
             Kind::HostRemoved => self.lose_host(agent),
             Kind::GuestEnds => self.end_a_guest(agent),
             Kind::HostDiskFull => self.fill_host_disk(agent),
@@ -267,6 +279,33 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Takes away a host that runs a guest with a long lease. Other cuts overlap and end each
+    /// other, so they seldom outlast such a lease.
+    fn begin_outage(&mut self) {
+        let has_long_lease = |agent: &usize| {
+            let mut guests = self.agents[*agent].host.guests.values();
+            guests.any(|guest| guest.executes() && guest.spec.lease_extension_ms > 0)
+        };
+        let present = (0..self.agents.len()).filter(|agent| !self.agents[*agent].is_removed());
+        let chosen = present.filter(has_long_lease).choose(&mut self.random);
+        let Some(agent) = chosen.filter(|_| !self.has_outage()) else {
+            return;
+        };
+        self.mark("fault: host is away for long", agent as u64);
+        let ms = self.random.random_range(30_000..48_000);
+        self.agents[agent].away_until_ms = self.now_ms + ms;
+        if self.random.random_bool(0.25) {
+            return self.stand_still(Machine::Host(agent), ms);
+        }
+        self.network.isolate(HOST + agent as u64, true);
+        self.after(ms, Event::HostBack { agent });
+    }
+
+    fn has_outage(&self) -> bool {
+        let mut agents = self.agents.iter();
+        agents.any(|agent| agent.away_until_ms > self.now_ms)
     }
 
     fn agent_crash(&mut self, agent: usize) {
@@ -293,7 +332,9 @@ impl World {
     }
 
     pub(crate) fn host_back(&mut self, agent: usize) {
-        self.network.isolate(HOST + agent as u64, false);
+        if self.calm || self.agents[agent].away_until_ms <= self.now_ms {
+            self.network.isolate(HOST + agent as u64, false);
+        }
     }
 
     /// Ends all faults: every host and controller runs and reaches every other.

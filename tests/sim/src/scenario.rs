@@ -79,6 +79,8 @@ pub struct Faults {
     pub full_host_disks: bool,
     /// Changes for hosts, and their reports, are lost, repeated and reordered.
     pub stray_messages: bool,
+    /// One host at a time is away for about as long as the leases of restorable instances.
+    pub host_outages: bool,
 }
 
 /// A kind of fault: its name, whether it is on, and how to turn it off.
@@ -98,7 +100,7 @@ const SWITCHES: &[Switch] = switches! {
     loss_permille twice_permille late_permille partitions one_way crashes pauses clock_jumps
     clock_drift transfers membership slow_disks failing_disks full_disks rot agent_crashes
     agent_amnesia host_crashes host_pauses host_cuts host_removals failing_verbs guest_ends lying_agents
-    full_host_disks stray_messages
+    full_host_disks stray_messages host_outages
 };
 
 fn is_on<T: Default + PartialEq>(value: &T) -> bool {
@@ -136,6 +138,11 @@ pub struct Scenario {
     pub storage: bool,
     /// Clients also use networks, gateways, route tables and public addresses.
     pub networks: bool,
+    /// Clients also restore instances, and launch some that are restored when their host is lost.
+    pub restores: bool,
+    /// Controllers get no new faults during a host's outage. Each new leader waits for a long lease
+    /// from its start, so the lease would otherwise seldom expire.
+    pub spares_controllers: bool,
     pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
@@ -177,6 +184,8 @@ impl Scenario {
             groups: false,
             storage: false,
             networks: false,
+            restores: false,
+            spares_controllers: false,
             calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
@@ -205,8 +214,19 @@ impl Scenario {
         scenario.storage = random.random_bool(0.35);
         scenario.networks = random.random_bool(0.25);
         scenario.drawn.stray_messages = random.random_bool(0.35);
+        if random.random_bool(0.15) || cut.restores {
+            scenario.add_restores(&mut random);
+        }
         scenario.cut(cut);
         scenario
+    }
+
+    fn add_restores(&mut self, random: &mut StdRng) {
+        self.restores = true;
+        self.spares_controllers = random.random_bool(0.8);
+        self.drawn.host_outages = true;
+        // The shortest long lease must have time to expire, and its host to return.
+        self.trouble_ms += 50_000;
     }
 
     fn harden(&mut self, random: &mut StdRng) {

@@ -116,6 +116,12 @@ impl Host {
         own.map(Guest::recovered).collect()
     }
 
+    /// Returns when a guest's fencer kills it, on the host's clock, or `None` if it has no lease.
+    pub fn lease_end_ms(&self, guest: &Guest) -> Option<u64> {
+        let end_ms = self.deadline_ms + guest.spec.lease_extension_ms;
+        guest.spec.leased.then_some(end_ms)
+    }
+
     pub fn perform(
         &mut self,
         instance: InstanceId,

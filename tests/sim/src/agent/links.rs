@@ -148,6 +148,7 @@ impl World {
                 CEPH_VOLUMES,
                 hardware::DRIVER,
                 hardware::DRIVER_3,
+                hardware::RESTORE_DRIVER,
                 hardware::EMULATED_DRIVER,
             ]
             .map(str::to_owned)

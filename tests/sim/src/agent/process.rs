@@ -405,22 +405,24 @@ impl World {
         }
     }
 
-    /// When the host's lease has expired, kills all leased guests, whether or not the agent is
-    /// alive.
+    /// Kills the guests whose leases have expired, whether or not the agent is alive.
     pub(crate) fn fencer(&mut self, agent: usize) {
-        let sim_agent = &mut self.agents[agent];
-        let here = sim_agent.boottime_ms(self.now_ms);
-        if sim_agent.host.deadline_ms > here {
-            // The lease was renewed, or the clock of the host is slow and has not reached its end
-            // yet.
-            let ms = sim_agent.host.deadline_ms - here;
-            return self.after(ms + ms / 100 + 1, Event::Fencer { agent });
+        let here = self.agents[agent].boottime_ms(self.now_ms);
+        let host = &self.agents[agent].host;
+        let running = host.guests.values().filter(|guest| guest.run.is_some());
+        let ends =
+            running.filter_map(|guest| Some((host.lease_end_ms(guest)?, guest.spec.instance)));
+        let (over, valid): (Vec<_>, Vec<_>) = ends.partition(|(end_ms, _)| *end_ms <= here);
+        // The lease was renewed, is a long one, or the host's clock is slow.
+        let ends_ms = valid.iter().map(|(end_ms, _)| *end_ms);
+        let later_ms = ends_ms
+            .chain([host.deadline_ms])
+            .filter(|end_ms| *end_ms > here);
+        if let Some(end_ms) = later_ms.min() {
+            let ms = end_ms - here;
+            self.after(ms + ms / 100 + 1, Event::Fencer { agent });
         }
-        let leased = |(id, guest): (&InstanceId, &super::host::Guest)| {
-            (guest.spec.leased && guest.run.is_some()).then_some(*id)
-        };
-        let over: Vec<_> = sim_agent.host.guests.iter().filter_map(leased).collect();
-        for instance in over {
+        for (_, instance) in over {
             let exit = GuestExit::Crashed("its host's lease ran out".to_owned());
             self.mark("a lease ran out and its guest was ended", agent as u64);
             if let Some(ended) = self.agents[agent].host.end(instance, exit) {

@@ -2,7 +2,10 @@
 //! under an attacker's control, and the cluster must reject them.
 
 use nube_state::cluster::trust::{self, RemoveNode};
+use nube_state::cluster::version;
+use nube_state::command::RecoverNode;
 use nube_state::{Command, State};
+use nube_types::OperationId;
 use rand::Rng;
 
 use super::Agent;
@@ -54,10 +57,20 @@ impl World {
             return;
         }
         self.after(AGAIN_MS, Event::RemoveHost { agent });
-        if let Some(leader) = self.leader() {
-            let command = RemoveNode { node, force: true };
-            self.propose_own(leader, Command::RemoveNode(command));
-        }
+        let Some(leader) = self.leader() else {
+            return;
+        };
+        let is_off = self.agents[agent].fate == Fate::Destroyed;
+        let is_enabled = version::current(&self.controllers[leader].state) >= version::V3;
+        let command = match self.scenario.restores && is_off && is_enabled {
+            true => Command::RecoverNode(RecoverNode {
+                node,
+                first_operation: OperationId(self.random.random()),
+                may_rebuild: self.random.random_bool(0.5),
+            }),
+            false => Command::RemoveNode(RemoveNode { node, force: true }),
+        };
+        self.propose_own(leader, command);
     }
 
     /// Whether a controller accepts this host's sessions, as the real agent service decides it.

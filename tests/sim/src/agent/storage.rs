@@ -141,6 +141,7 @@ impl World {
             self.mark("fault: storage job fails", agent as u64);
         }
         let result = match &running.job {
+            Job::Volume(spec) if self.refill_waits(agent, spec) => Ok(Turn::Waits),
             Job::Volume(spec) => self.sync_volume(agent, spec, fails).map(|()| Turn::Done),
             Job::Move(move_spec) => self.move_turn(agent, move_spec, running.turns == 0, fails),
         };

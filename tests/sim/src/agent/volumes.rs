@@ -16,6 +16,8 @@ pub struct Disks {
     pub files: BTreeSet<VolumeId>,
     /// The guest that may have each volume open.
     pub holders: BTreeMap<VolumeId, User>,
+    /// The number of each volume's last refill on this host.
+    pub refills: BTreeMap<VolumeId, u64>,
     /// Open Ceph images, with the writer number for which the host has fenced all others.
     pub daemons: BTreeMap<VolumeId, Option<u64>>,
 }
@@ -135,6 +137,9 @@ impl World {
     }
 
     fn provide(&mut self, agent: usize, spec: &VolumeSpec) -> Result<(), &'static str> {
+        if let Some(disk) = spec.displaced {
+            self.keep_displaced(agent, spec.id, disk)?;
+        }
         let host = &mut self.agents[agent].host;
         let id = spec.id;
         let holder = host.disks.holders.get(&id);
@@ -168,8 +173,9 @@ impl World {
         } else if host.disks.needs_sync(spec) {
             self.claim_image(agent, spec)?;
         }
-        let holders = &mut self.agents[agent].host.disks.holders;
-        holders.insert(id, user.clone());
+        let disks = &mut self.agents[agent].host.disks;
+        disks.holders.insert(id, user.clone());
+        disks.refills.extend(spec.refill.map(|refill| (id, refill)));
         Ok(())
     }
 

@@ -1,13 +1,23 @@
 //! Checks what really happens on hosts, regardless of what the cluster has recorded: an instance
 //! runs once (C1, C16), an address is used once (C3), and a volume has one writer (C15).
 
-use nube_state::State;
+use nube_controller::reconcile::restores;
 use nube_state::cluster::operation;
+use nube_state::storage::backup::Origin;
 use nube_state::storage::volume;
+use nube_state::{Operation, State};
 use nube_types::{InstanceId, VolumeId};
 
 use super::hold;
+use crate::agent::host::Guest;
 use crate::world::World;
+
+/// An automatic restore waits for as long as no host has room.
+fn awaits_room(state: &State, operation: &Operation) -> bool {
+    operation.as_restore().is_some_and(|job| job.is_automatic)
+        && restores::is_waiting(operation)
+        && restores::next(state, operation, Vec::new(), &|_| Vec::new()).is_none()
+}
 
 impl World {
     /// Call when a guest starts or resumes. `invariant` is the one that a second copy violates.
@@ -29,7 +39,10 @@ impl World {
                 .iter()
                 .filter(|(_, guest)| guest.executes())
             {
-                hold(invariant, *id != instance, || {
+                // The leader awaits no long lease on a removed host: the operator vouches for it.
+                let is_vouched_for =
+                    self.was_given_up(agent, instance) || self.was_given_up(other, instance);
+                hold(invariant, *id != instance || is_vouched_for, || {
                     format!("{instance} runs on hosts {agent} and {other}")
                 });
                 // Other hosts accept no traffic from a removed host, so its addresses are free.
@@ -46,6 +59,26 @@ impl World {
         }
     }
 
+    /// Returns whether a removed host has a guest that may be restored without waiting for it.
+    fn was_given_up(&self, agent: usize, instance: InstanceId) -> bool {
+        let guest = self.agents[agent].host.guests.get(&instance);
+        let keeps_disks = |guest: &Guest| !guest.spec.leased || guest.spec.lease_extension_ms > 0;
+        let node = self.agents[agent].node;
+        let host = self.check.reference.state().nodes.get(&node);
+        guest.is_some_and(keeps_disks) && host.is_some_and(|host| host.trust.gone)
+    }
+
+    /// Returns whether the host's file of a volume is an earlier copy that nothing can reach. On
+    /// any other host, the lease must have ended its guest.
+    fn has_abandoned_copy(&self, agent: usize, id: VolumeId) -> bool {
+        let sim_agent = &self.agents[agent];
+        let displaced = &self.check.reference.state().displaced;
+        let is_displaced = displaced
+            .get(&(sim_agent.node, Origin::Volume(id)))
+            .is_some();
+        is_displaced && (sim_agent.is_removed() || sim_agent.paused_until_ms >= self.now_ms)
+    }
+
     /// Returns the hosts and guests whose writes reach a copy of the volume. Paused, cut off and
     /// removed hosts count too.
     pub(crate) fn writers(&self, id: VolumeId) -> impl Iterator<Item = (usize, InstanceId)> {
@@ -57,7 +90,8 @@ impl World {
             .enumerate();
         let able = hosts.filter(move |(agent, host)| {
             let is_client = clients.is_some_and(|clients| clients.contains(agent));
-            host.disks.files.contains(&id) || is_client && host.disks.daemons.contains_key(&id)
+            let has_file = host.disks.files.contains(&id) && !self.has_abandoned_copy(*agent, id);
+            has_file || is_client && host.disks.daemons.contains_key(&id)
         });
         able.flat_map(move |(agent, host)| {
             let guests = host.guests.values();
@@ -80,11 +114,16 @@ impl World {
 
     /// Describes an operation or volume that has not converged, if there is one.
     pub(crate) fn unsettled_storage(&self, state: &State) -> Option<String> {
-        if let Some(operation) = operation::open(state).next() {
+        if let Some(operation) =
+            operation::open(state).find(|operation| !awaits_room(state, operation))
+        {
             return Some(format!(
                 "{} is still open: {:?}",
                 operation.id, operation.work
             ));
+        }
+        if let Some(host) = state.hosts().find(|host| host.awaits_inspection) {
+            return Some(format!("{} was not inspected", host.facts.name));
         }
         if let Some(remnant) = state.remnants.iter().next() {
             return Some(format!(

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use nube_state::cluster::operation::{Operation, Status, Work};
+use nube_state::storage::restore::RestoreJob;
 use nube_state::storage::volume::Phase;
 use nube_state::{Command, Outcome, State};
 use nube_types::{InstanceId, VolumeId};
@@ -56,6 +57,10 @@ fn ending(operation: &Operation) -> Option<&'static str> {
         (Status::Running, _) => return None,
         _ if matches!(operation.work, Work::Task(_)) => "a task ended",
         (Status::Cancelled, _) => "an operation was cancelled",
+        (Status::Failed, _) if operation.as_restore().is_some() => "a restore failed",
+        (Status::Succeeded, _) if operation.as_restore().is_some() => {
+            restored(operation.as_restore()?)
+        }
         (Status::Failed, Some(_)) => "a move failed",
         (Status::Failed, None) => "a backup failed",
         (Status::Succeeded, Some(job)) if job.is_live => "an instance moved live",
@@ -66,6 +71,14 @@ fn ending(operation: &Operation) -> Option<&'static str> {
         }
         (Status::Succeeded, None) => "a backup was made on request",
     })
+}
+
+fn restored(job: &RestoreJob) -> &'static str {
+    match (job.is_automatic, job.is_recovery) {
+        (true, _) => "an instance was restored after its long lease",
+        (false, true) => "an instance was recovered on request",
+        (false, false) => "an instance was restored in place",
+    }
 }
 
 fn mark(entry: (&Command, &Outcome), marks: &mut Marks) {
@@ -82,6 +95,10 @@ fn mark(entry: (&Command, &Outcome), marks: &mut Marks) {
         }
         (Command::EvacuateNode(_), _) => "a host was evacuated",
         (Command::DeleteBackup(..), _) => "a backup was deleted",
+        (Command::ExpireLease(_), _) => "a long lease expired",
+        (Command::RecoverNode(_), _) => "a host was recovered",
+        (Command::MarkFiles(mark), _) if !mark.damaged.is_empty() => "a backup was damaged",
+        (Command::AcknowledgeBackup(..), _) => "a backup was acknowledged",
         _ => return,
     });
 }

@@ -20,7 +20,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::networks::{self, Port};
-use super::{Client, Known, billing, groups, settings, site, storage};
+use super::{Client, Known, billing, groups, restores, settings, site, storage};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
 use crate::scenario::Scenario;
@@ -129,10 +129,6 @@ pub(super) fn name(text: &str) -> Name {
     Name::new(text).expect("simulated names are valid")
 }
 
-fn bytes_of(op: &Op) -> String {
-    format!("{op:?}")
-}
-
 impl Op {
     /// The project in which the request id must be unique.
     pub fn project(&self) -> ProjectId {
@@ -155,7 +151,7 @@ impl Op {
     /// A hash of the parameters, like the one that the API computes for idempotency.
     pub fn parameters(&self) -> [u8; 16] {
         let mut hash = [0; 16];
-        hash.copy_from_slice(&blake3::hash(bytes_of(self).as_bytes()).as_bytes()[..16]);
+        hash.copy_from_slice(&blake3::hash(format!("{self:?}").as_bytes()).as_bytes()[..16]);
         hash
     }
 
@@ -413,7 +409,8 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
     }
-    let parts: [(bool, &str, Draw); 6] = [
+    let parts: [(bool, &str, Draw); 7] = [
+        (scenario.restores, "r", restores::draw),
         (scenario.bills, "b", billing::draw),
         (scenario.edits, "e", settings::draw),
         (scenario.groups, "g", groups::draw),

@@ -66,6 +66,7 @@ pub fn draw(
             origin: origin?,
             name: random.random_bool(0.5).then(|| name(fresh)),
             all_disks: random.random_bool(0.5),
+            reads_all: false,
         }),
         48 => Command::DeleteBackup(project, any_backup(random, state, project)?),
         49..=50 => Command::SetBackupSchedule(SetBackupSchedule {
@@ -75,6 +76,7 @@ pub fn draw(
                 .random_bool(0.7)
                 .then(|| (*BACKUP_EVERY_S.start(), 1)),
             all_disks: random.random_bool(0.5),
+            retention: None,
         }),
         51 => settle(random, state, instance?, volume)?,
         52 if random.random_bool(0.2) => {

@@ -112,6 +112,7 @@ impl World {
             self.bill(at, mono_ms - since_ms);
             self.scale(at);
             self.operate(at);
+            self.advance_restores(at, term, mono_ms);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use nube_controller::reconcile::{backups, moves};
 use nube_scheduler::Request;
-use nube_state::cluster::operation;
+use nube_state::cluster::{operation, version};
 use nube_state::storage::backup::job::{self, Files};
 use nube_state::storage::backup::{self, Origin};
 use nube_state::{Blob, Command, DiskUse, Operation, State, apply};
@@ -87,8 +87,11 @@ fn files(random: &mut StdRng, state: &State, operation: &Operation) -> Option<Fi
         sha256: random.random(),
         size_bytes: random.random_range(1..8 << 20),
     };
+    let index = blob();
+    // The digest is random, so it saves a draw that would change the runs of archived seeds.
+    let chance = (version::current(state) >= version::V3).then_some(index.sha256[0] % 8);
     Some(Files {
-        index: blob(),
+        index,
         new_packs: vec![blob(), blob()],
         reused_packs,
         size: match origin {
@@ -98,5 +101,7 @@ fn files(random: &mut StdRng, state: &State, operation: &Operation) -> Option<Fi
         disk_use: DiskUse::Unknown,
         image: job::disk(state, project, origin).ok()?.image,
         boot: None,
+        is_from_bitmap: matches!(chance, Some(0..=3)),
+        contradicts_bitmap: chance == Some(4),
     })
 }

@@ -1,0 +1,87 @@
+//! The leader's loop for restores, using the real plans. Files have no contents here, so their check
+//! only takes time, and damage is drawn at random.
+
+use nube_controller::reconcile::restores;
+use nube_state::cluster::{operation, version};
+use nube_state::command::MarkFiles;
+use nube_state::storage::restore;
+use nube_state::{Command, Operation, Refusal, State, apply};
+use nube_types::{OperationId, VolumeId};
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+
+use crate::network::HOST;
+use crate::world::World;
+
+impl World {
+    /// Replaces `nube_controller::reconcile::restores::run`.
+    pub(crate) fn advance_restores(&mut self, at: usize, term: u64, mono_ms: u64) {
+        let controller = &self.controllers[at];
+        let state = &controller.state;
+        let random = &mut self.random;
+        let ungranted_ms = |node| controller.leases.ungranted_ms(node, term, mono_ms);
+        let mut commands =
+            restores::expired_leases(state, ungranted_ms, || OperationId(random.random()));
+        for operation in operation::running(state).filter(|running| restores::is_waiting(running)) {
+            commands.extend(match random.random_bool(0.3) {
+                true => Some(Command::ReportRestoreProgress(operation.id, 1, 2)),
+                false => begin_or_fail(state, operation),
+            });
+        }
+        let may_damage = self.scenario.restores && version::current(state) >= version::V3;
+        if may_damage && !self.calm && random.random_bool(0.1) {
+            commands.extend(damage_or_repair(random, state));
+        }
+        commands.extend(self.inspections(at));
+        for command in commands {
+            self.propose_own(at, command);
+        }
+    }
+
+    /// Asks the hosts that await an inspection, and that answer now, for their disks.
+    fn inspections(&mut self, at: usize) -> Vec<Command> {
+        let controller = &self.controllers[at];
+        let mut commands = Vec::new();
+        for (number, agent) in self.agents.iter().enumerate() {
+            let host = controller.state.nodes.get(&agent.node);
+            let is_due = host.is_some_and(|host| host.reachable && host.awaits_inspection);
+            let answers = agent.process.is_some()
+                && agent.paused_until_ms < self.now_ms
+                && controller.by_node.contains_key(&agent.node)
+                && self.network.is_open(HOST + number as u64, controller.id);
+            if is_due && answers {
+                let inventory = agent.host.inventory();
+                let new_id = || VolumeId(self.random.random());
+                let state = &controller.state;
+                commands.push(restores::inspection(state, agent.node, &inventory, new_id));
+            }
+        }
+        commands
+    }
+}
+
+fn begin_or_fail(state: &State, operation: &Operation) -> Option<Command> {
+    let plan = restore::current_plan(state, operation.id);
+    let backups = plan.iter().flat_map(restore::plan::Plan::backups);
+    let checked = backups.map(|backup| backup.id).collect();
+    let command = restores::next(state, operation, checked, &|_| Vec::new())?;
+    // The real loop fails a restore after a refusal, unless only its choice of a host was stale.
+    Some(match apply::preview(state, &command) {
+        Ok(()) | Err(Refusal::StalePlacement { .. }) => command,
+        Err(refusal) => Command::FailOperation(operation.id, refusal.to_string()),
+    })
+}
+
+/// Replaces the findings of `nube_controller::reconcile::scrub`.
+fn damage_or_repair(random: &mut StdRng, state: &State) -> Option<Command> {
+    let mut mark = MarkFiles::default();
+    if random.random_bool(0.5) {
+        let backup = state.backups.iter().choose(random)?;
+        mark.damaged.extend(backup.blobs().choose(random).cloned());
+    } else {
+        let damaged = state.damaged_files.iter().choose(random)?;
+        mark.cleared.push(damaged.file.clone());
+    }
+    Some(Command::MarkFiles(mark))
+}
