@@ -15,7 +15,6 @@ use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{FetchFileRequest, KeepFileRequest};
 use nube_state::Blob;
 use nube_state::storage::upload;
-use sha2::Digest;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};

@@ -58,7 +58,7 @@ use crate::network::port::Networks;
 use crate::runtime::container::Containers;
 use crate::runtime::exec::{Failed, Running};
 use crate::runtime::qemu::{self, Qemu};
-use crate::runtime::{Allocate, DiskCopy, Locked, Runtime};
+use crate::runtime::{Allocate, DiskCopy, Locked};
 use crate::sandbox::console::Console;
 use crate::sandbox::console::port::Port;
 use crate::sandbox::convert::Conversion;

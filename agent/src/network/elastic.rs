@@ -18,6 +18,7 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage,
 use crate::host::link::{Device, Links, fault, set_sysctl};
 use crate::host::routing::OWNER;
 use crate::network::firewall::{UPLINK_PREFIX, is_uplink};
+use crate::network::kernel::unless_absent;
 
 #[derive(Debug, Default)]
 pub struct Announced {
@@ -65,8 +66,9 @@ pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
     let mut changes = 0;
     for (address, (_, _, message)) in &installed.routes {
         if !wanted.routes.contains_key(address) {
+            // The kernel removes a route by itself some time after its network's namespace is deleted.
             let del = links.handle().route().del(message.clone());
-            del.execute().await.map_err(fault)?;
+            unless_absent(del.execute().await)?;
             changes += 1;
         }
     }
@@ -81,7 +83,7 @@ pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
         .filter(|(key, _)| !kept.contains(*key))
     {
         let del = links.handle().neighbours().del(message.clone());
-        del.execute().await.map_err(fault)?;
+        unless_absent(del.execute().await)?;
         changes += 1;
     }
     Ok(changes)

@@ -244,10 +244,6 @@ impl KernelState {
         count: &mut impl FnMut(&'static str),
     ) -> io::Result<()> {
         let handle = links.handle();
-        let unless_absent = |result: Result<(), rtnetlink::Error>| match result.map_err(fault) {
-            Err(error) if is_absent(&error) => Ok(()),
-            other => other,
-        };
         for (range, (_, message)) in &self.routes {
             if !plan.routes.contains_key(range) {
                 unless_absent(handle.route().del(message.clone()).execute().await)?;
@@ -280,6 +276,14 @@ impl KernelState {
 fn forward(links: &Links, index: u32, (mac, host): ([u8; 6], Ipv4Addr)) -> NeighbourAddRequest {
     let add = links.handle().neighbours().add_bridge(index, &mac);
     add.destination(IpAddr::V4(host)).flags(NeighbourFlags::Own)
+}
+
+/// Returns the result of a deletion, for which an entry that is gone already is no error.
+pub(super) fn unless_absent(deleted: Result<(), rtnetlink::Error>) -> io::Result<()> {
+    match deleted.map_err(fault) {
+        Err(error) if !is_absent(&error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn is_absent(error: &io::Error) -> bool {

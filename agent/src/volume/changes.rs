@@ -214,7 +214,8 @@ mod test {
             digests: digests(&disk),
         };
         fill(&disk, &[1, 2, 2, 2, 0, 1, 2, 0]);
-        let mut comparison = Comparison::begin(&baseline, &disk, &copy, &|| false).expect("first pass");
+        let mut comparison =
+            Comparison::begin(&baseline, &disk, &copy, &|| false).expect("first pass");
         fill(&disk, &[1, 2, 1, 0, 0, 0, 3, 3]);
         let changed = comparison
             .finish(&disk, &copy, &|| false)

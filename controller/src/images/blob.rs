@@ -399,8 +399,8 @@ impl Upload {
 
 #[cfg(test)]
 mod test {
-use sha2::{Digest, Sha256};
     use super::*;
+    use sha2::{Digest, Sha256};
 
     async fn store(blobs: &Blobs, claim: &[u8], bytes: &'static [u8]) -> Result<(), BlobError> {
         let digest: [u8; 32] = Sha256::digest(claim).into();

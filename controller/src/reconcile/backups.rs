@@ -132,9 +132,9 @@ pub async fn run(context: SharedContext) {
 
 #[cfg(test)]
 mod test {
-use nube_types::{InstanceId, Mib};
     use nube_state::cluster::operation::{Status, Work};
     use nube_state::storage::backup::job::BackupJob;
+    use nube_types::{InstanceId, Mib};
     use nube_types::{Name, TimestampMs};
 
     use super::*;

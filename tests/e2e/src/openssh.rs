@@ -19,7 +19,12 @@ impl OpenSsh {
     }
 
     pub fn configure_project(cloud: &Cloud, project: &str) -> anyhow::Result<Self> {
-        Self::configure_with(cloud, project, &["--project", project, "ssh-config"])
+        let domain = format!("{project}.nube");
+        Self::configure_with(
+            cloud,
+            project,
+            &["--project", project, "ssh-config", "--domain", &domain],
+        )
     }
 
     fn configure_with(cloud: &Cloud, user: &str, command: &[&str]) -> anyhow::Result<Self> {
@@ -57,8 +62,8 @@ impl OpenSsh {
     }
 
     /// Logs in with strict checking of the host key.
-    pub fn hostname_of(&self, name: &str) -> anyhow::Result<String> {
-        self.ssh(&format!("{name}.nube"), "hostname")
+    pub fn hostname_of(&self, name: &str, project: &str) -> anyhow::Result<String> {
+        self.ssh(&format!("{name}.{project}.nube"), "hostname")
     }
 
     /// Checks `ssh`, `rsync`, `sftp` and Ansible. The instance must have the label `role=NAME`.

@@ -298,7 +298,9 @@ pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
 
 /// Guests must stop too if the host's id changes, because their cgroups and devices are named after it.
 pub fn stop_agent(with_guests: bool) -> Result<()> {
-let mut command = Command::new("systemctl");
-command.args(["stop", "cloud-agent.service"]).args(with_guests.then_some("cloud-guests.service"));
-quietly(&mut command).context("stopping the agent")
+    let mut command = Command::new("systemctl");
+    command
+        .args(["stop", "cloud-agent.service"])
+        .args(with_guests.then_some("cloud-guests.service"));
+    quietly(&mut command).context("stopping the agent")
 }

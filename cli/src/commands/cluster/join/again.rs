@@ -34,13 +34,17 @@ pub async fn enroll_again(
     let staging = dir.join(STAGING);
     let (answer, _) = enroll(app, &staging, args, token).await?;
     let settings = fs::read_to_string(&config).context(format!("`{}`", config.display()))?;
-stop(!settings.contains(&answer.node_id))?;
+    stop(!settings.contains(&answer.node_id))?;
 
     let adopt = || {
         for (name, mode) in [("ca.pem", PUBLIC), ("tls.key", SECRET), ("tls.pem", PUBLIC)] {
             replace(&dir.join(name), &fs::read(staging.join(name))?, mode)?;
         }
-        replace(&config, with_identity(&settings, &answer).as_bytes(), PUBLIC)?;
+        replace(
+            &config,
+            with_identity(&settings, &answer).as_bytes(),
+            PUBLIC,
+        )?;
         fs::remove_dir_all(&staging)
     };
     adopt().context(format!("`{}`", dir.display()))?;

@@ -36,16 +36,7 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
         args.image_dir.get_or_insert("../images".to_owned());
     }
     let (answer, config) = match args.again {
-        true => {
-            enroll_again(
-                app,
-                &service.dir(),
-                &args,
-                token,
-                system::stop_agent,
-            )
-            .await?
-        }
+        true => enroll_again(app, &service.dir(), &args, token, system::stop_agent).await?,
         false => enroll(app, &service.dir(), &args, token).await?,
     };
     service.start()?;

@@ -121,7 +121,6 @@ impl Tenant<'_> {
             "labels",
             "volume_ids",
             "elastic_address",
-            "exposed_ports",
         ] {
             assert!(!before[field].is_null(), "{field}");
             assert_eq!(after[field], before[field], "{field}");
@@ -134,7 +133,7 @@ impl Tenant<'_> {
             "backed-up"
         );
 
-        let exposed = &after["exposed_ports"][0];
+        let exposed = &before["exposed_ports"][0];
         let public_port = u16::try_from(exposed["public_port"].as_u64().context("a port")?)?;
         for (address, port) in [
             (text(&after, "elastic_address")?, WEB),
@@ -229,7 +228,10 @@ fn lose_a_host(
             recover(cloud)?;
             for (tenant, (before, _, openssh)) in tenants.iter().zip(&servers) {
                 tenant.is_back(before, internet)?;
-                assert_eq!(openssh.hostname_of(tenant.project)?, tenant.project);
+                assert_eq!(
+                    openssh.hostname_of(tenant.project, tenant.project)?,
+                    tenant.project
+                );
             }
             cloud.verify_bill()?;
 

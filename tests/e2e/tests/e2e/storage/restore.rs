@@ -17,7 +17,10 @@ fn back_up(cloud: &Cloud, instance: &str, name: &str) -> Result<Value> {
 
 /// Restores an instance, and waits until it answers again.
 fn restore(cloud: &Cloud, instance: &str, options: &str) -> Result<()> {
-    ctl(cloud, &format!("restore {instance} --yes {options}"))?;
+    ctl(
+        cloud,
+        format!("restore {instance} --yes {options}").trim_end(),
+    )?;
     cloud
         .until("the restored guest answers", || {
             as_root(cloud, instance, "true")
@@ -169,7 +172,7 @@ fn a_restore_goes_on_after_its_agent_is_killed() -> Result<()> {
     for point in ["disk-restored", "volume-filled"] {
         write(cloud, "db", "mistake", &files)?;
         cloud.process("node-1")?.kill()?;
-        cloud.start_to_crash(point)?;
+        cloud.start_to_crash(&format!("{point}@1"))?;
         let agent = cloud.process("node-1")?;
         let operation = text(&cloud.json(&["restore", "db", "--yes", "--no-wait"])?, "id")?;
         cloud.until("the agent crashes", || {
