@@ -187,7 +187,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                 joined = self.verbs.join_next(), if !self.verbs.is_empty() => self.joined(joined),
                 event = events.recv() => match event {
                     Some(Event::Desired { desired_list, unlisted, fence_epoch }) => {
-                        self.cancel_starts(&desired_list);
+                        self.cancel_starts(&desired_list, unlisted.as_deref());
                         self.feed(Input::Desired { desired_list, unlisted, fence_epoch });
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
@@ -227,8 +227,15 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
-    /// Cancels the prepares and starts that a newer stop or deletion has made pointless.
-    fn cancel_starts(&self, desired_list: &[DesiredInstance]) {
+    /// Cancels the prepares and starts that a newer stop or deletion has made pointless, and those of
+    /// instances that have left the list, which may run elsewhere by now.
+    fn cancel_starts(&self, desired_list: &[DesiredInstance], unlisted: Option<&[InstanceId]>) {
+        for (id, (_, unwanted)) in &self.starts {
+            let is_absent = || desired_list.iter().all(|desired| desired.instance != *id);
+            if unlisted.map_or_else(is_absent, |unlisted| unlisted.contains(id)) {
+                unwanted.cancel();
+            }
+        }
         let is_off = |desired: &&DesiredInstance| {
             matches!(desired.desire, Desire::Stopped | Desire::Deleted)
         };

@@ -144,7 +144,7 @@ fn restore(lab: &Lab, name: &str, volume: &Path, rounds: u64) -> anyhow::Result<
     let measurement = Measurement::beside("restore of 1 GiB", "s", &ours, "zstd -d", &theirs)?;
     Ok(measurement
         .aim(Aim::AtMost(1.5))
-        .note("Only Nube verifies its three copies and syncs the result."))
+        .note("Only Nube checks the stored files first, and syncs the result."))
 }
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {

@@ -97,23 +97,30 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
 
 /// The stored reason of a lost instance cannot name its newest backup, because that may change.
 fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
-    let Reason::HostRemoved { host } = Reason::parse(&instance.reason) else {
-        return instance.reason.clone();
-    };
-    if version::current(state) < version::V3 {
-        return instance.reason.clone();
-    }
     let name = &instance.name;
-    let advice = match restore::plan::newest_backup(state, instance) {
-        Some(backup) => format!(
-            "`cloudctl restore {name}` brings it back from backup {}",
-            backup.name
-        ),
-        None => {
-            format!("it has no backup, and `cloudctl restore {name} --from-image` makes a new disk")
+    match Reason::parse(&instance.reason) {
+        Reason::HostRemoved { host } if version::current(state) >= version::V3 => {
+            let advice = match restore::plan::newest_backup(state, instance) {
+                Some(backup) => format!(
+                    "`cloudctl restore {name}` brings it back from backup {}",
+                    backup.name
+                ),
+                None => format!(
+                    "it has no backup, and `cloudctl restore {name} --from-image` makes a new disk"
+                ),
+            };
+            format!("its host {host} was removed for ever, and its disk with it; {advice}")
         }
-    };
-    format!("its host {host} was removed for ever, and its disk with it; {advice}")
+        Reason::HostLost
+            if instance.failover.is_some()
+                && restore::of_instance(state, instance.id).is_none() =>
+        {
+            format!(
+                "its host was lost, and its restore has ended early; `cloudctl restore {name}` tries again"
+            )
+        }
+        _ => instance.reason.clone(),
+    }
 }
 
 fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {

@@ -6,6 +6,7 @@ use nube_state::command::{AdoptInstance, LaunchInstances, LaunchOptions, NewInst
 use nube_state::identity::ssh_key;
 use nube_state::storage::volume;
 use nube_state::{HostFailurePolicy, HostNeeds, Image, Network, State};
+use nube_types::VolumeId;
 use nube_types::hardware::Hardware;
 use nube_types::limits::USER_DATA_BYTES_MAX;
 use nube_types::{InstanceId, Labels, Mib, NodeId, PlacementEpoch, ProjectId, ssh};
@@ -99,12 +100,7 @@ fn record(
 ) -> Result<NewRecord, Status> {
     let id = new.id;
     let project = network.project;
-    let root = held.root_volume_id.parse().ok();
-    if held.has_root_volume && root.is_none() {
-        let why =
-            "boots from a volume; upgrade its host's agent, or discard it and adopt that volume";
-        return Err(refuse(id, why));
-    }
+    let root = root_volume(id, held)?;
     let size = size(state, image, held).map_err(|why| refuse(id, &why))?;
     let malformed = || refuse(id, "has a malformed record on its host");
     let reported = held.hardware.unwrap_or_default();
@@ -161,6 +157,15 @@ fn record(
         mac: held.mac_address[..].try_into().map_err(|_| malformed())?,
         hardware,
     })
+}
+
+fn root_volume(id: InstanceId, held: &HeldInstance) -> Result<Option<VolumeId>, Status> {
+    let root = held.root_volume_id.parse().ok();
+    let why = "boots from a volume; upgrade its host's agent, or discard it and adopt that volume";
+    match held.has_root_volume && root.is_none() {
+        true => Err(refuse(id, why)),
+        false => Ok(root),
+    }
 }
 
 /// Returns the type with the instance's vCPUs and memory whose disk comes closest from below.

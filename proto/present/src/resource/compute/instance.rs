@@ -178,11 +178,6 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
             .map(volume_line);
         fields = fields.with("-volume", line.as_ref().unwrap_or(id));
     }
-    let restored = format!(
-        "{} from {}",
-        time(instance.restored_at_ms),
-        instance.restored_backup_id
-    );
     let group = Value::link(
         &instance.scaling_group_id,
         "scaling_group",
@@ -195,7 +190,7 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
     );
     fields = fields
         .with("if lost|If its host is lost", host_failure(instance))
-        .with_if(instance.restored_at_ms > 0, "restored", restored);
+        .with("restored", last_restore(instance));
     with_network_and_login(fields, instance)
         .with("user-data", user_data_line(instance))
         .with("scaling group", group)
@@ -221,6 +216,13 @@ fn host_failure(instance: &Instance) -> String {
             format!("restore, after {delay} without contact to the controllers")
         }
         policy => enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY"),
+    }
+}
+
+fn last_restore(instance: &Instance) -> String {
+    match instance.restored_at_ms {
+        0 => String::new(),
+        at_ms => format!("{} from {}", time(at_ms), instance.restored_backup_id),
     }
 }
 

@@ -11,9 +11,11 @@ use nube_harness::{
     Cloud, Cloudctl, Internet, Process, Size, eventually, guest_of, isolated, shim_of,
 };
 use nube_harness::{bin, clean_command, run};
+use nube_harness::{on_node, shell};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(180);
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// The first host is the edge of the exposed ports.
 const DOOMED: &str = "node-2";
 const WEB: u16 = 8080;
@@ -102,6 +104,25 @@ impl Tenant<'_> {
         find(&text(&self.record()?, "id")?)
     }
 
+    /// Starts the web server, and checks its page at each of the public addresses in `record`.
+    fn serves(&self, record: &Value, internet: &Internet, expected: &str) -> Result<()> {
+        let serve = format!("httpd -p {WEB} -h /www </dev/null >/dev/null 2>&1");
+        self.until("the guest answers", || self.ssh(self.project, &[&serve]))?;
+        let exposed = &record["exposed_ports"][0];
+        let public_port = u16::try_from(exposed["public_port"].as_u64().context("a port")?)?;
+        for (address, port) in [
+            (text(record, "elastic_address")?, WEB),
+            (text(exposed, "public_address")?, public_port),
+            (text(&self.run("address show front")?, "address")?, 80),
+        ] {
+            let page = eventually(&format!("{address}:{port} answers"), ANSWER_LIMIT, || {
+                ask(internet, &address, port)
+            })?;
+            assert_eq!(page, expected);
+        }
+        Ok(())
+    }
+
     /// Checks that the server is the one that `before` describes, with the data of its backup.
     fn is_back(&self, before: &Value, internet: &Internet) -> Result<()> {
         let name = self.project;
@@ -125,26 +146,12 @@ impl Tenant<'_> {
             assert!(!before[field].is_null(), "{field}");
             assert_eq!(after[field], before[field], "{field}");
         }
-        let serve = format!("httpd -p {WEB} -h /www </dev/null >/dev/null 2>&1");
-        self.until("the guest answers", || as_root(self, name, &serve))?;
+        self.serves(before, internet, "backed-up")?;
         let data = self.data_file("data")?;
         assert_eq!(
             as_root(self, name, &format!("head -c 12 {data}"))?,
             "backed-up"
         );
-
-        let exposed = &before["exposed_ports"][0];
-        let public_port = u16::try_from(exposed["public_port"].as_u64().context("a port")?)?;
-        for (address, port) in [
-            (text(&after, "elastic_address")?, WEB),
-            (text(exposed, "public_address")?, public_port),
-            (text(&self.run("address show front")?, "address")?, 80),
-        ] {
-            let page = eventually(&format!("{address}:{port} answers"), LIMIT, || {
-                ask(internet, &address, port)
-            })?;
-            assert_eq!(page, "backed-up");
-        }
 
         // The schedule keeps one backup, and also the one that the recovery has used.
         let backups = eventually("the next scheduled backup runs", LIMIT, || self.backups(4))?;
@@ -191,6 +198,21 @@ impl Tenant<'_> {
     }
 }
 
+/// Returns the switch's port of the doomed host. The host's kernel outlives its processes, and would
+/// go on answering for its guests' addresses unless that port is switched off.
+fn switch_port(cloud: &Cloud) -> Result<String> {
+    let index = on_node(
+        cloud,
+        DOOMED,
+        "ip -o link show eth0 | sed 's/.*@if//; s/:.*//'",
+    )?;
+    let name = shell(&format!(
+        "ip -o link | sed -n 's/^{}: \\([^@]*\\)@.*/\\1/p'",
+        index.trim()
+    ))?;
+    Ok(name.trim().to_owned())
+}
+
 /// Kills the host of three tenants' servers. `recover` is what the operator does then, and `revive`
 /// brings the host back.
 fn lose_a_host(
@@ -214,12 +236,15 @@ fn lose_a_host(
             let mut servers = Vec::new();
             for tenant in &tenants {
                 tenant.launch(policy)?;
+                tenant.serves(&tenant.record()?, internet, "too-late")?;
                 servers.push((
                     tenant.record()?,
                     tenant.process()?,
                     OpenSsh::configure_project(cloud, tenant.project)?,
                 ));
             }
+            let port = switch_port(cloud)?;
+            shell(&format!("ip link set {port} down"))?;
             cloud.process(DOOMED)?.kill()?;
             servers
                 .iter()
@@ -235,6 +260,7 @@ fn lose_a_host(
             }
             cloud.verify_bill()?;
 
+            shell(&format!("ip link set {port} up"))?;
             revive(cloud)?;
             tenants[..2].iter().try_for_each(Tenant::has_newer_data)?;
             cloud.verify_bill()
