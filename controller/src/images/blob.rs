@@ -10,6 +10,7 @@ mod hasher;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nube_state::Blob;
 use nube_types::Shares;
+use nube_types::limits::CHUNK_BYTES;
 use nube_types::limits::{IMAGE_VOLUME_FREE_BYTES_MIN, UPLOADS_MAX, UPLOADS_PER_CALLER_MAX};
+use object_store::GetResultPayload;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
@@ -140,11 +143,7 @@ impl Volume {
 
     /// Fails if writing `needed_bytes` would leave less than `free_bytes_min` free.
     fn check(&self, needed_bytes: u64) -> Result<(), BlobError> {
-        let stats = rustix::fs::statvfs(&self.dir).map_err(|error| {
-            let source = Box::new(io::Error::from(error));
-            let store = "LocalFileSystem";
-            BlobError::from(object_store::Error::Generic { store, source })
-        })?;
+        let stats = rustix::fs::statvfs(&self.dir).map_err(|error| local_error(error.into()))?;
         let free = stats.f_bavail.saturating_mul(stats.f_frsize);
         if free < self.free_bytes_min.saturating_add(needed_bytes) {
             let mib = |bytes: u64| bytes >> 20;
@@ -330,11 +329,37 @@ impl Blobs {
             range,
             ..GetOptions::default()
         };
-        Ok(self
-            .store
-            .get_opts(&path(sha256), options)
-            .await?
-            .into_stream())
+        let found = self.store.get_opts(&path(sha256), options).await?;
+        match found.payload {
+            GetResultPayload::File(file, _) => Ok(read_file(file, offset)),
+            GetResultPayload::Stream(stream) => Ok(stream),
+        }
+    }
+}
+
+/// `object_store` would read 8 KiB at a time, each on a blocking thread and for a message of its own.
+fn read_file(
+    file: std::fs::File,
+    offset: u64,
+) -> BoxStream<'static, Result<Bytes, object_store::Error>> {
+    let read_next = |(file, at): (std::fs::File, u64)| async move {
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut part = vec![0; CHUNK_BYTES];
+            let count = file.read_at(&mut part, at)?;
+            part.truncate(count);
+            Ok((count > 0).then(|| (part.into(), (file, at + count as u64))))
+        });
+        reading.await?
+    };
+    futures::stream::try_unfold((file, offset), read_next)
+        .map_err(local_error)
+        .boxed()
+}
+
+fn local_error(error: io::Error) -> object_store::Error {
+    object_store::Error::Generic {
+        store: "LocalFileSystem",
+        source: Box::new(error),
     }
 }
 
