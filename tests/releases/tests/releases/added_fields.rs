@@ -13,7 +13,7 @@ use crate::{VERSION_1, VERSION_2};
 /// The cluster version of the release that is being developed.
 const NEXT_VERSION: u32 = 3;
 
-const MAY_BE_IGNORED: [&str; 9] = [
+const MAY_BE_IGNORED: [&str; 10] = [
     // 0.2.0 also detaches a mounted volume.
     "force",
     // The response shows that they are missing.
@@ -27,6 +27,8 @@ const MAY_BE_IGNORED: [&str; 9] = [
     // 0.2.0 hands out neither an etag nor a public IPv6 address.
     "if_etag",
     "without_public_ipv6",
+    // 0.3.0 refuses the policy that this belongs to.
+    "restore_delay_seconds",
 ];
 
 fn is_released(facts: &Facts, start: &str) -> bool {
