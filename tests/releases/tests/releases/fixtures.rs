@@ -133,6 +133,12 @@ fn backups_are_restored() -> Result<()> {
             let sizes = cluster.sizes(1, 1)?;
             let restored =
                 cluster.json(&format!("cluster restore backup.nube {secret} {sizes}"))?;
+            // The files of disk backups are not part of a cluster's backup.
+            fs::create_dir_all(cluster.dir().join("images"))?;
+            fs::rename(
+                cluster.home().join("lost/images/sha256"),
+                cluster.dir().join("images/sha256"),
+            )?;
             // Without the agent, which would report that its disks are gone.
             cluster.add_listen_address()?;
             cluster.start_controllers()?;
@@ -146,8 +152,6 @@ fn backups_are_restored() -> Result<()> {
                 cluster.ctl("user confirm --all")?;
             }
             listings.retain(|line, _| !line.starts_with("access-key list"));
-            // The files of disk backups are not part of a cluster's backup.
-            listings.retain(|line, _| !line.starts_with("backup verify"));
             assert_intact(cluster, &listings)
         };
         isolated(|| Cluster::new(Programs::current()?)?.check(restore)).context(commit)?;
