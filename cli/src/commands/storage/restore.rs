@@ -27,7 +27,7 @@ use crate::{complete, confirm};
   cloudctl restore web
   cloudctl restore web --backup before-upgrade --yes")]
 pub struct Restore {
-    /// Name or id.
+    /// Name or id of the instance whose disks are replaced.
     #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
     instance: String,
     /// A backup of its root disk. Default: the newest intact one.

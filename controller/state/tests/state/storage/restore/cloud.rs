@@ -219,7 +219,7 @@ impl Cloud {
     }
 }
 
-/// What hosts do.
+/// These methods play the hosts, by proposing what their agents would report.
 impl Cloud {
     pub fn connect(&mut self, node: NodeId) {
         let mut facts = fixture::facts(node, 1);
