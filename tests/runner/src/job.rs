@@ -20,6 +20,9 @@ const NEW_JOB_LIMIT: Duration = Duration::from_secs(30 * 60);
 const NEW_SUITE_JOB_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
 /// How long a test in a batch may go on after libtest has called it slow, which takes one minute.
 const OVERTIME: Duration = Duration::from_secs(9 * 60);
+/// The summary repeats so much of each failure, because a long log may be cut or hard to search.
+const CAUSE_LINES_MAX: usize = 8;
+const CAUSE_LINE_CHARS_MAX: usize = 200;
 
 pub struct Job<'a> {
     pub name: String,
@@ -54,6 +57,8 @@ pub enum Outcome {
         took: Duration,
         passed: usize,
         failed: usize,
+        /// The lines of the output that tell why tests failed.
+        causes: String,
     },
     /// The run was terminated or out of time, so the job was stopped or not started.
     Postponed,
@@ -112,6 +117,7 @@ impl<'a> Job<'a> {
             took,
             passed,
             failed,
+            causes: causes(&output),
         }
     }
 
@@ -161,6 +167,21 @@ fn count(output: &str, succeeded: bool, expected: usize) -> (usize, usize) {
     (expected - failed, failed)
 }
 
+/// Returns the first panic, error or timeout in the output, without its backtrace.
+fn causes(output: &str) -> String {
+    let begins_cause = |line: &&str| {
+        let prefixes = ["Error: ", "TIMEOUT: ", "cannot run it: "];
+        line.contains(" panicked at ") || prefixes.iter().any(|prefix| line.starts_with(prefix))
+    };
+    let lines = output.lines().skip_while(|line| !begins_cause(line));
+    lines
+        .take_while(|line| !line.eq_ignore_ascii_case("stack backtrace:"))
+        .filter(|line| !line.trim().is_empty())
+        .take(CAUSE_LINES_MAX)
+        .flat_map(|line| line.chars().take(CAUSE_LINE_CHARS_MAX).chain(['\n']))
+        .collect()
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
@@ -196,5 +217,15 @@ mod test {
         assert_eq!(count(ok, true, 4), (3, 1), "one did not run");
         assert_eq!(count(ok, false, 3), (2, 1), "it crashed at its exit");
         assert_eq!(count("running 3 tests", true, 3), (0, 3), "it exited early");
+    }
+
+    #[test]
+    fn the_cause_of_a_failure_is_found_among_logs() {
+        let error =
+            "INFO start\nError: no login\n\nCaused by:\n  refused\n\nStack backtrace:\n 0: x";
+        assert_eq!(causes(error), "Error: no login\nCaused by:\n  refused\n");
+        let panic = "thread 'a' panicked at a.rs:1:\nleft: 1\nstack backtrace:\n 0: x";
+        assert_eq!(causes(panic), "thread 'a' panicked at a.rs:1:\nleft: 1\n");
+        assert_eq!(causes("test result: ok"), "");
     }
 }

@@ -139,13 +139,18 @@ fn report(outcomes: Vec<(&Job, Outcome)>, skipped: &[String]) -> Result<()> {
     let mut postponed = Vec::new();
     let mut all_passed = 0;
     let mut all_failed = 0;
+    let mut all_causes = String::new();
     for (job, outcome) in outcomes {
         match outcome {
             Outcome::Finished {
                 took,
                 passed,
                 failed,
+                causes,
             } => {
+                if failed > 0 {
+                    all_causes += &format!("\n-- {}\n{causes}", job.name);
+                }
                 all_passed += passed;
                 all_failed += failed;
                 rows.push((took, failed == 0, job.name.as_str()));
@@ -165,6 +170,7 @@ fn report(outcomes: Vec<(&Job, Outcome)>, skipped: &[String]) -> Result<()> {
     for name in skipped {
         println!("      -  skip    {name}");
     }
+    print!("{all_causes}");
     let all_skipped = skipped.len();
     println!("\n{all_passed} passed, {all_failed} failed, {all_skipped} skipped");
     let failures = rows.iter().filter(|(_, has_passed, _)| !has_passed);

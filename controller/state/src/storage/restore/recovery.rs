@@ -226,7 +226,7 @@ pub(crate) fn recover_node(state: &mut State, command: &RecoverNode) -> Result<O
     if !host.trust.gone {
         if host.reachable {
             let why = "answers, so its disks are newer than any backup; empty it with \
-                       `cloudctl node evacuate`, or switch it off first";
+                       `cloudctl node drain --evacuate`, or switch it off first";
             return Err(Refusal::conflict(Kind::Node, &host.facts.name, why));
         }
         trust::remove(state, &RemoveNode { node, force: false })?;

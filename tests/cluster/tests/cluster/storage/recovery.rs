@@ -94,7 +94,10 @@ fn instances(cloud: &Cloud) -> Result<Vec<Value>> {
 
 fn is_still_on_first_host(cloud: &Cloud) -> Result<()> {
     let hosts = json(cloud, "node list")?;
-    assert_eq!(column(&hosts["nodes"], "name"), ["node-1", "node-2"]);
+    let mut names = column(&hosts["nodes"], "name");
+    // The list is in the order of the ids, which are random.
+    names.sort_unstable();
+    assert_eq!(names, ["node-1", "node-2"]);
     for instance in instances(cloud)? {
         assert_eq!(instance["node_name"], "node-1", "{instance}");
         assert_ne!(instance["state"], "INSTANCE_STATE_FAILED", "{instance}");

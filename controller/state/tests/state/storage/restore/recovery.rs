@@ -59,7 +59,7 @@ fn a_server_comes_back_elsewhere_as_the_same_instance() {
 fn a_host_that_answers_is_not_recovered() {
     let mut cloud = server(HostFailurePolicy::Keep);
     let command = cloud.recover_command(HOME, true);
-    cloud.refuses(command, "node evacuate");
+    cloud.refuses(command, "node drain --evacuate");
 }
 
 #[test]
