@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nube_proto::agent::v1::BackupIndex;
 use rustix::fs::FallocateFlags;
-use sha2::{Digest, Sha256};
 
 use crate::host::sparse;
 
@@ -179,7 +178,8 @@ pub fn hash_chunks(
     let mut digests = Digests::new();
     let add_chunk = |at: u64, bytes: &[u8]| {
         let position = position(at)?;
-        let digest = Bytes::copy_from_slice(&Sha256::digest(bytes));
+        let digest =
+            Bytes::copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
         visit(position, &digest, bytes)?;
         digests.insert(position, digest);
         Ok(())

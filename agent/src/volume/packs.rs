@@ -12,6 +12,7 @@ use futures::TryStreamExt;
 use nube_proto::agent::v1::{BackupIndex, BackupPack, PackedChunk};
 use nube_proto::v1::Blob;
 use prost::Message;
+use ring::digest::{SHA256, digest};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::task::JoinSet;
@@ -27,6 +28,9 @@ const INDEX_BYTES_MAX: u64 = 1 << 30;
 const COMPRESSION_LEVEL: i32 = 1;
 /// Chunks that one restore decompresses at once. More would take cores from the guests.
 const WRITES_AT_ONCE: usize = 4;
+/// A restore syncs after this many chunks. One sync at its end would hold up the disk's other users,
+/// such as a controller, for seconds.
+const CHUNKS_PER_SYNC: usize = (16 << 20) / CHUNK_BYTES;
 
 pub fn describe(bytes: &[u8]) -> Blob {
     Blob {
@@ -109,7 +113,7 @@ pub async fn write_packs(
     for pack in packs {
         let file = pack.file.ok_or_else(|| damaged("its index is malformed"))?;
         let mut reader = open(sources, &file).await?;
-        for chunk in pack.chunks {
+        for (number, chunk) in (1..).zip(pack.chunks) {
             let mut stored = vec![0; (chunk.stored_bytes as usize).min(2 * CHUNK_BYTES)];
             reader
                 .read_exact(&mut stored)
@@ -124,7 +128,13 @@ pub async fn write_packs(
                 written??;
             }
             let disk = Arc::clone(disk);
-            writes.spawn_blocking(move || write(&disk, length, &chunk, &stored));
+            writes.spawn_blocking(move || {
+                write(&disk, length, &chunk, &stored)?;
+                match number % CHUNKS_PER_SYNC {
+                    0 => disk.sync_data(),
+                    _ => Ok(()),
+                }
+            });
         }
     }
     while let Some(written) = writes.join_next().await {
@@ -139,7 +149,7 @@ fn write(disk: &File, length: u64, chunk: &PackedChunk, stored: &[u8]) -> io::Re
         return Ok(());
     }
     let bytes = zstd::bulk::decompress(stored, CHUNK_BYTES).ok();
-    let bytes = bytes.filter(|bytes| Sha256::digest(bytes)[..] == chunk.sha256[..]);
+    let bytes = bytes.filter(|bytes| digest(&SHA256, bytes).as_ref() == chunk.sha256);
     let bytes = bytes.ok_or_else(|| damaged("its data was altered"))?;
     for at in chunk.positions.iter().copied().map(offset) {
         if at + bytes.len() as u64 > length {

@@ -7,6 +7,7 @@
 
 pub mod bucket;
 mod hasher;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,6 +32,7 @@ use crate::config::Bucket;
 use crate::config::Config;
 
 pub use self::hasher::Hasher;
+pub use self::upload::Upload;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
@@ -141,6 +143,19 @@ impl Volume {
             .count()
     }
 
+    /// Syncs what the uploads of this file have staged so far.
+    fn sync_staged(&self, sha256: &[u8; 32]) -> io::Result<()> {
+        for number in 1.. {
+            let name = format!("{FILES}/{}#{number}", hex::encode(sha256));
+            match std::fs::File::open(self.dir.join(name)) {
+                Ok(file) => file.sync_data()?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if writing `needed_bytes` would leave less than `free_bytes_min` free.
     fn check(&self, needed_bytes: u64) -> Result<(), BlobError> {
         let stats = rustix::fs::statvfs(&self.dir).map_err(|error| local_error(error.into()))?;
@@ -245,15 +260,16 @@ impl Blobs {
         };
         // A multipart upload is invisible until it is finished.
         let writer = self.for_uploads.put_multipart(&path(&sha256)).await?;
-        Ok(Upload {
-            volume: self.volume.clone(),
-            writer: WriteMultipart::new_with_chunk_size(writer, parts.bytes),
-            at_once: parts.at_once,
-            hasher: Hasher::default(),
-            sha256,
-            size,
-            received_bytes: 0,
-        })
+        let writer = WriteMultipart::new_with_chunk_size(writer, parts.bytes);
+        Ok(Upload::new(
+            self.volume.clone(),
+            writer,
+            parts.at_once,
+            Blob {
+                sha256,
+                size_bytes: size,
+            },
+        ))
     }
 
     async fn list(&self) -> Result<Vec<ObjectMeta>, BlobError> {
@@ -360,65 +376,6 @@ fn local_error(error: io::Error) -> object_store::Error {
     object_store::Error::Generic {
         store: "LocalFileSystem",
         source: Box::new(error),
-    }
-}
-
-/// An upload in progress. It must be finished or aborted.
-pub struct Upload {
-    volume: Option<Volume>,
-    writer: WriteMultipart,
-    at_once: usize,
-    hasher: Hasher,
-    sha256: [u8; 32],
-    size: u64,
-    received_bytes: u64,
-}
-
-impl Upload {
-    /// Appends data. Data beyond the declared size is rejected before it is written.
-    pub async fn write(&mut self, data: Bytes) -> Result<(), BlobError> {
-        self.received_bytes += data.len() as u64;
-        if self.received_bytes > self.size {
-            let text = format!("more than the {} bytes announced", self.size);
-            return Err(BlobError::Mismatch(text));
-        }
-        // Other writers share the volume, so check the reserve again.
-        if let Some(volume) = &self.volume {
-            volume.check(0)?;
-        }
-        self.hasher.update(data.clone()).await;
-        // Bounds the memory of a fast sender.
-        self.writer.wait_for_capacity(self.at_once).await?;
-        self.writer.put(data);
-        Ok(())
-    }
-
-    /// Checks size and digest, and only then makes the file visible.
-    pub async fn finish(self) -> Result<(), BlobError> {
-        let digest = self.hasher.finish().await;
-        let fault = if self.received_bytes != self.size {
-            Some(format!(
-                "{} bytes instead of the {} announced",
-                self.received_bytes, self.size
-            ))
-        } else if digest != self.sha256 {
-            Some(format!("the bytes have sha256 {}", hex::encode(digest)))
-        } else {
-            None
-        };
-        if let Some(text) = fault {
-            self.writer.abort().await?;
-            return Err(BlobError::Mismatch(text));
-        }
-        self.writer.finish().await?;
-        Ok(())
-    }
-
-    /// Discards the upload.
-    pub async fn abort(self) {
-        if let Err(error) = self.writer.abort().await {
-            tracing::warn!("an aborted upload may have left a partial file: {error}");
-        }
     }
 }
 

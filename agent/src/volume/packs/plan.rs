@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nube_proto::agent::v1::{BackupIndex, BackupPack, BackupTarget, PackedChunk};
 use nube_proto::v1::Blob;
-use sha2::{Digest, Sha256};
 
 use super::{compress, read_index, write_packs};
 use crate::host::cancellable;
@@ -220,7 +219,7 @@ fn pack(
     group: &[(Bytes, Vec<u32>)],
     is_over: &dyn Fn() -> bool,
 ) -> io::Result<BackupPack> {
-    let mut hasher = Sha256::new();
+    let mut hasher = ring::digest::Context::new(&ring::digest::SHA256);
     let mut size_bytes = 0;
     let mut chunks = Vec::new();
     for (sha256, positions) in group.iter().cloned() {
@@ -238,7 +237,7 @@ fn pack(
         chunk.stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
         chunks.push(chunk);
     }
-    let sha256 = hex::encode(hasher.finalize());
+    let sha256 = hex::encode(hasher.finish());
     Ok(BackupPack {
         file: Some(Blob { sha256, size_bytes }),
         chunks,

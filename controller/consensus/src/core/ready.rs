@@ -28,6 +28,12 @@ fn replies(ready: &mut Ready, batch: &PersistBatch) -> Vec<Message> {
     replies
 }
 
+/// Such a reply promises nothing about the log, so it does not wait for the disk. Otherwise a second
+/// of another program's writes on the followers' disks would depose the leader.
+fn is_heartbeat_reply(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgHeartbeatResponse
+}
+
 impl Core {
     pub(super) fn take_readies(&mut self) {
         for _ in 0..READIES_MAX {
@@ -109,7 +115,12 @@ impl Core {
         if self.durable_batch >= self.change_batch {
             self.out.messages.append(&mut messages);
         }
-        messages.extend(self.encode_all(replies(ready, &batch)));
+        let (heartbeat_replies, resting) = replies(ready, &batch)
+            .into_iter()
+            .partition(is_heartbeat_reply);
+        let heartbeat_replies = self.encode_all(heartbeat_replies);
+        self.out.messages.extend(heartbeat_replies);
+        messages.extend(self.encode_all(resting));
         self.out.persist.push(Persist { batch, messages });
     }
 

@@ -1,28 +1,32 @@
 //! Computes a SHA-256 on blocking threads, so that bulk data never delays Raft's tasks.
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use tokio::task::JoinHandle;
 
-/// One part is hashed while the caller gets the next.
+/// One part is hashed while the caller gets the next. Without the processor's SHA extensions, `ring`
+/// is faster than `sha2`.
 #[derive(Default)]
-pub struct Hasher(Option<JoinHandle<Sha256>>);
+pub struct Hasher(Option<JoinHandle<Context>>);
 
 impl Hasher {
     pub async fn update(&mut self, data: Bytes) {
-        let earlier = self.settle().await;
+        let mut context = self.settle().await;
         self.0 = Some(tokio::task::spawn_blocking(move || {
-            earlier.chain_update(data)
+            context.update(&data);
+            context
         }));
     }
 
     pub async fn finish(mut self) -> [u8; 32] {
-        self.settle().await.finalize().into()
+        let mut digest = [0; 32];
+        digest.copy_from_slice(self.settle().await.finish().as_ref());
+        digest
     }
 
-    async fn settle(&mut self) -> Sha256 {
+    async fn settle(&mut self) -> Context {
         let Some(task) = self.0.take() else {
-            return Sha256::new();
+            return Context::new(&SHA256);
         };
         match task.await {
             Ok(state) => state,
