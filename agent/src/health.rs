@@ -2,6 +2,7 @@
 //! `cloudctl doctor` shows the problems, and the scheduler avoids such hosts.
 
 pub mod check;
+mod storage;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use nube_proto::v1::HostProblem;
 use tokio::sync::watch;
 
 use crate::driver::starts::Starts;
+use crate::failure;
 use crate::host::accelerator::{Accelerator, Probe};
 use crate::host::changes::Changes;
 use crate::host::conntrack_table;
@@ -21,8 +23,11 @@ use crate::runtime::qemu::cpu::Prober;
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum pause between checks: events come in bursts, and each check starts programs.
 const REST: Duration = Duration::from_secs(1);
+/// The results of all checks go into the `Hello` this often.
+const PUBLISH_EVERY: Duration = Duration::from_millis(500);
 
 pub struct Health {
+    pub data_dir: PathBuf,
     pub qemu: PathBuf,
     pub cpu_model: Option<String>,
     pub accelerator: watch::Sender<Accelerator>,
@@ -41,7 +46,14 @@ impl Health {
                 tracing::warn!(%error, "moves cannot prefer hosts with this CPU's features");
             }
         };
-        tokio::join!(kvm, self.watch(&hello));
+        let of_kernel = watch::Sender::default();
+        let of_storage = watch::Sender::default();
+        tokio::join!(
+            kvm,
+            self.watch(&of_kernel),
+            storage::watch(self.data_dir.clone(), &of_storage),
+            self.publish(&hello, [&of_kernel, &of_storage])
+        );
     }
 
     fn prober(&self) -> Prober<'_> {
@@ -104,17 +116,15 @@ impl Health {
     }
 
     /// Keeps the problems in the `Hello` current, and logs each new one.
-    async fn watch(&self, hello: &watch::Sender<Hello>) {
-        let mut changes = Changes::here();
-        let mut starts = self.starts.subscribe();
-        let mut host_problems = self.check_host().await;
+    async fn publish(
+        &self,
+        hello: &watch::Sender<Hello>,
+        checks: [&watch::Sender<Vec<Problem>>; 2],
+    ) {
         loop {
-            let problems = host_problems
-                .iter()
-                .cloned()
-                .chain(check::forwarding().await)
-                .chain(conntrack_table::problem());
-            let problems: Vec<HostProblem> = problems
+            let checked = checks.iter().flat_map(|problems| problems.borrow().clone());
+            let problems: Vec<HostProblem> = checked
+                .chain(failure::lasting())
                 .map(Into::into)
                 .chain(self.starts.problems())
                 .collect();
@@ -125,6 +135,22 @@ impl Health {
                 let before = std::mem::replace(&mut hello.problems, problems);
                 before != hello.problems
             });
+            tokio::time::sleep(PUBLISH_EVERY).await;
+        }
+    }
+
+    /// Checks the kernel and QEMU whenever the result may have changed.
+    async fn watch(&self, problems: &watch::Sender<Vec<Problem>>) {
+        let mut changes = Changes::here();
+        let mut starts = self.starts.subscribe();
+        let mut host_problems = self.check_host().await;
+        loop {
+            let all = host_problems
+                .iter()
+                .cloned()
+                .chain(check::forwarding().await)
+                .chain(conntrack_table::problem());
+            problems.send_replace(all.collect());
             let has_started_or_failed = tokio::select! {
                 () = changes.next() => false,
                 changed = starts.changed() => changed.is_ok(),

@@ -29,6 +29,9 @@ use crate::volume::Sources;
 
 pub use self::copies::CopyStore;
 
+/// Guest uids can open files in the cache by name, but cannot list it.
+pub const DIRECTORY_MODE: u32 = 0o711;
+
 pub type BlobStream = Pin<Box<dyn Stream<Item = Result<Bytes, String>> + Send>>;
 
 pub trait BlobSource: Send + Sync + 'static {
@@ -110,14 +113,14 @@ struct Wanted<'a> {
 }
 
 impl<S: BlobSource> Cache<S> {
-    /// Opens or creates the directory. Guest uids can open files in it by name, but cannot list it.
+    /// Opens or creates the directory.
     pub fn open(data_dir: &Path, limit_bytes: u64, source: S) -> io::Result<Self> {
         let dir = data_dir.join("images");
         fs::DirBuilder::new()
             .recursive(true)
-            .mode(0o711)
+            .mode(DIRECTORY_MODE)
             .create(&dir)?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(DIRECTORY_MODE))?;
         Ok(Self {
             dir,
             limit_bytes,

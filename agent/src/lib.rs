@@ -17,6 +17,7 @@ mod discs;
 pub mod driver;
 pub mod error;
 mod exporter;
+mod failure;
 pub mod guest;
 pub mod halt;
 pub mod health;

@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_os::problem::Effect;
 use nube_types::InstanceId;
 use nube_types::limits::LEASE_MS;
 use tokio::sync::{mpsc, watch};
@@ -50,6 +51,7 @@ use self::lease::Held;
 use self::report::View;
 use crate::driver::{Driver, Recovered};
 use crate::error::DriverError;
+use crate::failure::{self, Work};
 use crate::guest::GuestSpec;
 use crate::host::clock::Clock;
 use crate::image::Images;
@@ -295,9 +297,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             }
             Output::Forget(id) => return Some(recorded(id, self.journal.forget(id))),
             Output::Prolong { deadline_ms } => {
-                if let Err(error) = self.deadline.prolong(deadline_ms) {
-                    tracing::error!(%error, "cannot renew the deadline: leased guests will end");
-                }
+                failure::track(LEASE_DEADLINE, &self.deadline.prolong(deadline_ms));
             }
             Output::AbortFetch(id) => {
                 if let Some(fetch) = self.fetches.remove(&id) {
@@ -340,6 +340,12 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 }
+
+const LEASE_DEADLINE: Work = Work {
+    check: "lease deadline",
+    effect: Effect::NoGuests,
+    advice: "check the agent's data directory; guests with a lease are stopped meanwhile",
+};
 
 async fn shut_down(driver: Arc<impl Driver>, instance: InstanceId) {
     if let Err(error) = driver.power_button(instance).await {

@@ -4,13 +4,13 @@
 mod hello;
 
 use std::fs::{self, File, TryLockError};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nube_proto::agent::v1::{NetworkChanges, agent_message};
+use nube_proto::agent::v1::{Hello, NetworkChanges, agent_message};
 use nube_types::net::IpPrefix;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -30,7 +30,7 @@ use crate::host::fingerprint::Fingerprint;
 use crate::host::namespace::Namespace;
 use crate::image::Cache;
 use crate::network::guests::Present;
-use crate::network::hosts::Hosts;
+use crate::network::hosts::{self, Hosts};
 use crate::network::keys::OwnKeys;
 use crate::network::port::Networks;
 use crate::network::service::Services;
@@ -82,7 +82,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             let driver = LocalDriver::open(settings)?;
             let store =
                 Store::open(&config.data_dir).context("cannot open the stored network state")?;
-            let overlay = store.overlay(overlay_address(&config).await)?;
+            let detected = hosts::detect_address(&overlay_routes(&config)).await;
+            let overlay = store.overlay(config.overlay_address.or(detected))?;
             if overlay.is_none() {
                 tracing::warn!("no overlay address: guests cannot reach other hosts");
             }
@@ -96,6 +97,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 store,
             };
             let health = Health {
+                data_dir: config.data_dir.clone(),
                 cpu_model: config.cpu_model.clone(),
                 qemu: config.qemu.clone(),
                 accelerator,
@@ -157,6 +159,7 @@ impl TenantNetworks {
         desired: mpsc::UnboundedReceiver<NetworkChanges>,
         tell: mpsc::Sender<agent_message::Message>,
         handshake: watch::Sender<Option<PublicKeys>>,
+        hello: &watch::Sender<Hello>,
     ) -> Task {
         // A resolver on loopback, such as systemd-resolved, exists only in the outer host's
         // namespace.
@@ -170,30 +173,20 @@ impl TenantNetworks {
             tell,
             store: self.store,
             hosts: Hosts::new(self.overlay, self.keys, handshake),
+            controllers: overlay_routes(config),
+            hello: hello.clone(),
             traffic_report: Duration::from_secs(config.traffic_report_seconds.into()),
             services: Services::new(host, resolvers, Some(config.zone.clone())),
         })
     }
 }
 
-/// As configured, or the address that this host reaches a controller from.
-async fn overlay_address(config: &Config) -> Option<Ipv4Addr> {
-    if config.overlay_address.is_some() {
-        return config.overlay_address;
+/// Returns the controllers whose route gives the overlay address, unless that is configured.
+fn overlay_routes(config: &Config) -> Vec<String> {
+    match config.overlay_address {
+        Some(_) => Vec::new(),
+        None => config.controllers.clone(),
     }
-    for controller in &config.controllers {
-        // Connecting a datagram socket chooses a route and sends nothing.
-        let Ok(socket) = tokio::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await else {
-            continue;
-        };
-        if socket.connect(controller).await.is_ok()
-            && let Ok(IpAddr::V4(address)) = socket.local_addr().map(|own| own.ip())
-            && !address.is_loopback()
-        {
-            return Some(address);
-        }
-    }
-    None
 }
 
 fn image_cache(
@@ -239,7 +232,6 @@ async fn serve<D: Driver + Storage>(
     tasks.spawn(key_task);
     let wanted = (changed_keys.subscribe(), view.clone());
     tasks.spawn(crate::discs::run(driver.clone(), images.clone(), wanted));
-    let network_task = networks.map(|networks| networks.task(&config, changes, tell, handshake));
     let hub = HubTask::new(
         agent_epoch,
         obeyed_term,
@@ -271,7 +263,8 @@ async fn serve<D: Driver + Storage>(
     });
     // The remaining tasks start only now that the handshake is ready.
     tasks.spawn(Arc::clone(&shared.streams).sample());
-    network_task.map(|task| tasks.spawn(task.run()));
+    let start = |networks: TenantNetworks| networks.task(&config, changes, tell, handshake, &hello);
+    networks.map(|networks| tasks.spawn(start(networks).run()));
     health.map(|health| tasks.spawn(health.run(hello)));
     tasks.spawn(reconciler.run(for_reconciler));
     tasks.spawn(hub.run(for_hub));

@@ -10,6 +10,7 @@ pub mod jail;
 pub mod pause;
 pub mod process;
 pub mod qmp;
+pub mod read_only;
 pub mod record;
 pub mod socket;
 pub mod spawn;

@@ -64,7 +64,7 @@ pub enum Command {
     Up(cluster::up::args::Up),
     Down(cluster::up::args::Down),
     InstallPackages(cluster::install_packages::InstallPackages),
-    /// Show controllers, nodes, instances and the bill so far.
+    /// Show controllers, nodes, instances, the bill so far, and what is wrong.
     Status,
     Launch(instance::args::Launch),
     Clone(instance::args::Clone),
@@ -126,7 +126,7 @@ pub enum Command {
     /// Show and change prices.
     #[command(subcommand, arg_required_else_help = true)]
     Price(billing::price::args::Price),
-    /// Get notified of budget thresholds and invoices.
+    /// Get notified of budget thresholds, invoices and problems.
     #[command(subcommand, arg_required_else_help = true)]
     Webhook(site::webhook::args::Webhook),
     /// Keep a number of identical, healthy instances running.
@@ -250,6 +250,21 @@ pub enum Local {
     Man(shell::args::Man),
 }
 
+impl Command {
+    /// Whether it talks to the cluster of the current context.
+    fn uses_context(&self) -> bool {
+        !matches!(
+            self,
+            Self::Init(_)
+                | Self::Up(_)
+                | Self::Down(_)
+                | Self::Join(_)
+                | Self::InstallPackages(_)
+                | Self::Local(Local::Context(_) | Local::Completion(_) | Local::Man(_))
+        )
+    }
+}
+
 pub struct App {
     pub global: Global,
     pub output: Output,
@@ -289,6 +304,9 @@ pub async fn run(cli: Cli) -> Result<u8> {
     };
     if !csv::is_exempt(&cli.command) {
         app.output.refuse_csv()?;
+    }
+    if cli.command.uses_context() {
+        cluster::cluster::certificate::renew_if_due(&app.global).await;
     }
     match dispatch(&app, cli.command).await {
         Err(error) if error.exit() == Exit::NotFound => Err(suggest(&app, error).await),

@@ -75,5 +75,8 @@ pub fn routes(context: &SharedContext) -> Routes {
         billing::budget: budget_service_server::BudgetServiceServer,
         site::webhook: webhook_service_server::WebhookServiceServer,
         cluster::cluster: cluster_service_server::ClusterServiceServer,
+        cluster::problem: problem_service_server::ProblemServiceServer,
+        cluster::maintenance: maintenance_service_server::MaintenanceServiceServer,
+        cluster::backup_schedule: cluster_backup_service_server::ClusterBackupServiceServer,
     }
 }

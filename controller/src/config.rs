@@ -238,7 +238,7 @@ pub struct Bucket {
     pub credentials: Option<PathBuf>,
 }
 
-fn region_default() -> String {
+pub fn region_default() -> String {
     "us-east-1".to_owned()
 }
 

@@ -1,5 +1,7 @@
 //! The context that every API handler and background loop of a controller gets.
 
+pub mod members;
+
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -55,8 +55,13 @@ enum Command {
     BackupOffline(backup::OfflineArgs),
     /// Verifies a backup file and prints a summary of its contents as JSON.
     BackupShow {
-        /// The backup file.
+        /// The backup file, or the target of a schedule.
         file: PathBuf,
+        /// The cluster's secret, which finds its backups in a target.
+        #[arg(long)]
+        cluster_secret: Option<PathBuf>,
+        #[command(flatten)]
+        target: restore::source::TargetArgs,
     },
     /// Checks that this release can open or migrate a stopped controller's data.
     CheckData(migrate::CheckArgs),
@@ -93,7 +98,11 @@ fn execute(args: Args) -> anyhow::Result<()> {
         Command::CertifyOperator(args) => certify::operator(&args),
         Command::Restore(args) => restore::run(&args),
         Command::BackupOffline(args) => backup::offline(&args),
-        Command::BackupShow { file } => restore::show(&file),
+        Command::BackupShow {
+            file,
+            cluster_secret,
+            target,
+        } => restore::show(&file, cluster_secret.as_deref(), &target),
         Command::CheckData(args) => migrate::check(&args),
         Command::Run { config } => {
             let config = config::Config::load(&config)

@@ -39,7 +39,10 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
         name: facts.name.clone(),
         zone: facts.zone.clone(),
         // A host must first clean up its evicted instances, and hand over its displaced disks.
-        ready: node.reachable && used.evictions == 0 && !node.awaits_inspection,
+        ready: node.reachable
+            && used.evictions == 0
+            && !node.awaits_inspection
+            && node.impairment.is_none(),
         drained: node.drained,
         vcpus_total: facts.vcpus,
         vcpu_overcommit_percent: node.vcpu_overcommit_percent(),

@@ -6,13 +6,16 @@ pub mod billing;
 pub mod certificate;
 pub mod clock;
 pub mod cluster;
+pub mod cluster_backups;
 pub mod delivery;
+pub mod heartbeat;
 pub mod links;
 pub mod mail;
 pub mod member;
 pub mod moves;
 pub mod node;
 pub mod people;
+pub mod problems;
 pub mod replace;
 pub mod restores;
 pub mod scaling;
@@ -79,6 +82,8 @@ pub fn round(
         leader.hosts,
         leader.avoid,
     ));
+    let released = nube_state::compute::instance::start_order::due(leader.state);
+    commands.extend((!released.is_empty()).then_some(Command::ReleaseStarts(released)));
     commands.extend(cluster::raise(leader.state, leader.version));
     commands.extend(cluster::confirm_clock(leader.state, leader.synchronized));
     commands
@@ -184,6 +189,13 @@ fn first_entry(context: &Context) -> InitCluster {
 fn leading_term(context: &Context) -> Option<u64> {
     let status = context.raft.status();
     status.leader_ready.then_some(status.term)
+}
+
+/// Returns when this controller no longer leads in `term`.
+async fn until_deposed(context: &Context, term: u64) {
+    while leading_term(context) == Some(term) {
+        tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+    }
 }
 
 async fn propose(context: &Context, term: u64, command: Command) -> Result<Outcome, ProposeError> {

@@ -81,34 +81,7 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     let context = start(config, &tls, issuer, secret).await?;
     // From here on, a panic must not leave a partly working controller.
     abort_on_panic();
-    let mut loops = JoinSet::new();
-    loops.spawn(reconcile::clock::run(Arc::clone(&context)));
-    loops.spawn(reconcile::run(Arc::clone(&context)));
-    loops.spawn(agents::wake::run(Arc::clone(&context)));
-    let shared = Arc::clone(&context);
-    loops.spawn(async move {
-        shared
-            .versions
-            .follow(&shared.views, &shared.raft, &shared.peers)
-            .await
-    });
-    loops.spawn(gc::run(Arc::clone(&context)));
-    loops.spawn(replication::run(Arc::clone(&context)));
-    loops.spawn(reconcile::member::run(Arc::clone(&context)));
-    loops.spawn(reconcile::billing::enforce_budgets(Arc::clone(&context)));
-    loops.spawn(reconcile::billing::close_months(Arc::clone(&context)));
-    loops.spawn(reconcile::moves::run(Arc::clone(&context)));
-    loops.spawn(reconcile::backups::run(Arc::clone(&context)));
-    loops.spawn(reconcile::restores::run(Arc::clone(&context)));
-    loops.spawn(reconcile::scrub::run(Arc::clone(&context)));
-    loops.spawn(reconcile::scaling::run(Arc::clone(&context)));
-    loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
-    loops.spawn(reconcile::links::run(Arc::clone(&context)));
-    loops.spawn(delivery::run::<Webhooks>(Arc::clone(&context)));
-    loops.spawn(delivery::run::<mail::Outbox>(Arc::clone(&context)));
-    loops.spawn(delivery::run::<Checks>(Arc::clone(&context)));
-    loops.spawn(delivery::run::<Orders>(Arc::clone(&context)));
-    loops.spawn(mail::remind_and_warn(Arc::clone(&context)));
+    let mut loops = start_loops(&context);
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
 
     // Serve the console and the API.
@@ -143,6 +116,46 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     loops.abort_all();
     stop(&context).await;
     Ok(())
+}
+
+/// Starts the work in the background. Most of it is done only while this controller leads.
+fn start_loops(context: &SharedContext) -> JoinSet<()> {
+    let mut loops = JoinSet::new();
+    loops.spawn(reconcile::clock::run(Arc::clone(context)));
+    loops.spawn(reconcile::run(Arc::clone(context)));
+    loops.spawn(agents::wake::run(Arc::clone(context)));
+    let shared = Arc::clone(context);
+    loops.spawn(async move {
+        shared
+            .versions
+            .follow(
+                &shared.views,
+                &shared.raft,
+                &shared.peers,
+                &shared.config.data_dir,
+            )
+            .await
+    });
+    loops.spawn(gc::run(Arc::clone(context)));
+    loops.spawn(replication::run(Arc::clone(context)));
+    loops.spawn(reconcile::member::run(Arc::clone(context)));
+    loops.spawn(reconcile::billing::enforce_budgets(Arc::clone(context)));
+    loops.spawn(reconcile::billing::close_months(Arc::clone(context)));
+    loops.spawn(reconcile::moves::run(Arc::clone(context)));
+    loops.spawn(reconcile::backups::run(Arc::clone(context)));
+    loops.spawn(reconcile::restores::run(Arc::clone(context)));
+    loops.spawn(reconcile::scrub::run(Arc::clone(context)));
+    loops.spawn(reconcile::scaling::run(Arc::clone(context)));
+    loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(context)));
+    loops.spawn(reconcile::links::run(Arc::clone(context)));
+    loops.spawn(delivery::run::<Webhooks>(Arc::clone(context)));
+    loops.spawn(delivery::run::<mail::Outbox>(Arc::clone(context)));
+    loops.spawn(delivery::run::<Checks>(Arc::clone(context)));
+    loops.spawn(delivery::run::<Orders>(Arc::clone(context)));
+    loops.spawn(mail::remind_and_warn(Arc::clone(context)));
+    loops.spawn(reconcile::problems::run(Arc::clone(context)));
+    loops.spawn(reconcile::cluster_backups::run(Arc::clone(context)));
+    loops
 }
 
 /// Transfers leadership first, which costs a round trip instead of an election timeout.

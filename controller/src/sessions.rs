@@ -4,6 +4,7 @@
 mod ask;
 pub mod attach;
 pub mod lease;
+mod overlay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,6 +39,10 @@ pub struct HostHealth {
     pub processor: String,
     pub host_cpu_features: String,
     pub guest_cpu_features: String,
+    pub overlay_address: String,
+    pub name: String,
+    /// The overlay addresses of the hosts with which its handshakes fail.
+    pub silent_peers: Vec<String>,
 }
 
 /// The time since an agent's last message.
@@ -59,6 +64,7 @@ struct Session {
     woken: Arc<Notify>,
     /// Absent before the agent's first message.
     health: Option<HostHealth>,
+    opened_at: Instant,
 }
 
 struct Registry {
@@ -73,6 +79,14 @@ struct Registry {
     /// jump has no effect.
     heard: BTreeMap<NodeId, (Instant, bool)>,
     opened: u64,
+}
+
+impl Registry {
+    fn health(&self, node: NodeId) -> Option<HostHealth> {
+        let mut health = self.sessions.get(&node)?.health.clone()?;
+        health.problems.extend(self.overlay_problem(node));
+        Some(health)
+    }
 }
 
 impl Default for Registry {
@@ -117,6 +131,7 @@ impl Agents {
                     streams,
                     woken,
                     health: None,
+                    opened_at: Instant::now(),
                 },
             );
             number
@@ -174,7 +189,8 @@ impl Agents {
                 return;
             };
             let is_offered = |name: &&str| health.capabilities.iter().any(|has| has == name);
-            match health.problems.is_empty() && CAPABILITIES.iter().all(is_offered) {
+            let is_sound = health.problems.is_empty() && health.silent_peers.is_empty();
+            match is_sound && CAPABILITIES.iter().all(is_offered) {
                 true => registry.impaired.remove(&node),
                 false => registry.impaired.insert(node),
             };
@@ -184,7 +200,7 @@ impl Agents {
 
     /// Returns a host's health, which is empty if its agent is not connected to this controller.
     pub fn health(&self, node: NodeId) -> HostHealth {
-        let health = self.with(|registry| registry.sessions.get(&node)?.health.clone());
+        let health = self.with(|registry| registry.health(node));
         health.unwrap_or_default()
     }
 
@@ -196,17 +212,24 @@ impl Agents {
         let is_avoided = |health: &HostHealth| {
             let lacks = |name| !health.capabilities.iter().any(|has| has == name);
             let mut problems = health.problems.iter();
-            let is_stopped = problems.any(|problem| problem.avoided && problem.stops(is_container));
+            let is_stopped = problems.any(|problem| problem.avoided && problem.harms(is_container));
             let cannot_require_kvm = needs_kvm && lacks(REQUIRES_KVM);
             let has_old_hardware = !is_container && lacks(LATEST_HARDWARE);
             is_stopped || cannot_require_kvm || has_old_hardware
         };
         self.with(|registry| {
-            let health = |node: &NodeId| registry.sessions.get(node)?.health.as_ref();
             let impaired = registry.impaired.iter().copied();
-            impaired
-                .filter(|node| health(node).is_some_and(is_avoided))
-                .collect()
+            let harmed = impaired.filter(|node| {
+                let health = registry
+                    .sessions
+                    .get(node)
+                    .and_then(|session| session.health.as_ref());
+                let is_cut_off = registry
+                    .overlay_problem(*node)
+                    .is_some_and(|problem| problem.avoided);
+                is_cut_off || health.is_some_and(is_avoided)
+            });
+            harmed.collect()
         })
     }
 

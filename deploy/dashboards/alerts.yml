@@ -84,6 +84,13 @@ groups:
         annotations:
           summary: No majority of the controllers' clocks agrees; replicated time advances unchecked.
           todo: Check the time service (NTP) of every controller.
+      - alert: NubeProblems
+        expr: max(nube_problems{severity="failure"}) > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: The cluster lists {{ $value }} failures.
+          todo: Run `cloudctl status`, which names the next step for each.
       - alert: NubeBackupsFail
         expr: max(nube_backup_schedules_failing) > 0
         for: 30m

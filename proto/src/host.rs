@@ -49,6 +49,7 @@ impl From<Problem> for HostProblem {
         let effect = match problem.effect {
             Effect::Degraded => HostProblemEffect::Degraded,
             Effect::NoInternet => HostProblemEffect::NoInternet,
+            Effect::NoNetwork => HostProblemEffect::NoNetwork,
             Effect::NoVms => HostProblemEffect::NoVms,
             Effect::NoContainers => HostProblemEffect::NoContainers,
             Effect::NoGuests => HostProblemEffect::NoGuests,
@@ -59,16 +60,18 @@ impl From<Problem> for HostProblem {
             advice: problem.advice,
             commands: problem.commands,
             effect: effect.into(),
-            avoided: !matches!(problem.effect, Effect::Degraded | Effect::NoInternet),
+            avoided: problem.effect != Effect::Degraded,
         }
     }
 }
 
 impl HostProblem {
-    /// Returns whether it keeps containers from starting or, if `containers` is false, VMs.
-    pub fn stops(&self, containers: bool) -> bool {
+    /// Returns whether it harms new containers or, if `containers` is false, new VMs.
+    pub fn harms(&self, containers: bool) -> bool {
         match self.effect() {
-            HostProblemEffect::NoGuests => true,
+            HostProblemEffect::NoGuests
+            | HostProblemEffect::NoInternet
+            | HostProblemEffect::NoNetwork => true,
             HostProblemEffect::NoVms => !containers,
             HostProblemEffect::NoContainers => containers,
             _ => false,

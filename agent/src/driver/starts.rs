@@ -96,7 +96,7 @@ mod test {
         let [problem] = &starts.problems()[..] else {
             panic!("one problem");
         };
-        assert!(problem.avoided && problem.stops(false) && !problem.stops(true));
+        assert!(problem.avoided && problem.harms(false) && !problem.harms(true));
         assert!(problem.cause.ends_with("create cgroup: denied"));
         tokio::time::advance(AVOIDED).await;
         assert!(!starts.problems()[0].avoided);

@@ -7,9 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_os::problem::Effect;
 use sha2::{Digest, Sha256};
 
 use super::{BlobSource, Cache, Error, Wanted};
+use crate::failure::{self, Work};
 use crate::host::{cancellable, unless_absent};
 
 /// An agent that has just started is busy with its guests.
@@ -17,6 +19,12 @@ const FIRST_AFTER: Duration = Duration::from_secs(600);
 const EVERY: Duration = Duration::from_secs(7 * 86_400);
 /// This pause after each MiB leaves the disk to the guests.
 const PAUSE_PER_MIB: Duration = Duration::from_millis(30);
+
+const SCRUB: Work = Work {
+    check: "cached images",
+    effect: Effect::Degraded,
+    advice: "the agent keeps trying to fetch the file; check the host's disk",
+};
 
 fn digest_slowly(path: &Path, is_over: &dyn Fn() -> bool) -> io::Result<String> {
     let file = File::open(path)?;
@@ -34,15 +42,15 @@ impl<S: BlobSource> Cache<S> {
     pub async fn scrub_forever(self: Arc<Self>) {
         tokio::time::sleep(FIRST_AFTER).await;
         loop {
-            if let Err(error) = self.scrub().await {
-                tracing::error!(%error, "cannot check the image cache");
-            }
-            tokio::time::sleep(EVERY).await;
+            let scrubbed = self.scrub().await;
+            failure::track(SCRUB, &scrubbed);
+            tokio::time::sleep(if scrubbed.is_ok() { EVERY } else { FIRST_AFTER }).await;
         }
     }
 
     /// Checks every downloaded file. One that cannot be repaired does not stop the others' checks.
     pub(super) async fn scrub(&self) -> io::Result<()> {
+        let mut result = Ok(());
         for file in self
             .files_by_age()?
             .iter()
@@ -57,12 +65,12 @@ impl<S: BlobSource> Cache<S> {
                 Ok(_) | Err(_) => match self.replace_damaged(sha256).await {
                     Ok(()) => tracing::warn!(sha256, "replaced a damaged file in the image cache"),
                     Err(error) => {
-                        tracing::error!(sha256, %error, "a file in the image cache is damaged")
+                        result = Err(io::Error::other(format!("{sha256} is damaged: {error}")))
                     }
                 },
             }
         }
-        Ok(())
+        result
     }
 
     /// Fetches the file again if an instance needs it, and otherwise removes it.

@@ -1,18 +1,48 @@
 //! Tracks the other hosts of the overlay and keeps WireGuard connected to them. Driven by the
 //! network task.
 
+use std::time::Duration;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use nube_os::problem::Effect;
 use nube_proto::agent::v1::OverlayHost;
 use tokio::sync::watch;
 
 use super::kernel::Changes;
 use super::keys::OwnKeys;
 use super::spec;
+use crate::failure::{self, Work};
 use crate::network::port::Networks;
 use crate::network::wireguard::key::{PublicKey, PublicKeys};
+
+/// Looking up a controller's name must not hold up the network task for long.
+const LOOKUP_MAX: Duration = Duration::from_secs(3);
+
+const KEY_CHANGE: Work = Work {
+    check: "overlay key",
+    effect: Effect::Degraded,
+    advice: "check the agent's data directory; the old key stays in use",
+};
+
+/// Returns the address from which this host reaches a controller.
+pub async fn detect_address(controllers: &[String]) -> Option<Ipv4Addr> {
+    for controller in controllers {
+        // Connecting a datagram socket chooses a route and sends nothing.
+        let Ok(socket) = tokio::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await else {
+            continue;
+        };
+        if let Ok(Ok(())) = tokio::time::timeout(LOOKUP_MAX, socket.connect(controller)).await
+            && let Ok(IpAddr::V4(address)) = socket.local_addr().map(|own| own.ip())
+            && !address.is_loopback()
+        {
+            return Some(address);
+        }
+    }
+    None
+}
 
 #[derive(Debug)]
 pub struct Hosts {
@@ -50,6 +80,10 @@ impl Hosts {
         self.own
     }
 
+    pub fn set_own(&mut self, address: Ipv4Addr) {
+        self.own = Some(address);
+    }
+
     /// Stores the leader's list. Invalid entries are skipped, so those hosts are not peers.
     pub fn learn(&mut self, hosts: &[OverlayHost]) {
         self.known.clear();
@@ -84,7 +118,8 @@ impl Hosts {
         };
         let key = self.keys.current().clone();
         let mut others = self.known.clone();
-        others.remove(&own);
+        // After a change of the address, the leader's list still has this host under the old one.
+        others.retain(|address, keys| *address != own && keys.current != key.public());
         let wanted = Some((key.public(), others.clone()));
         if self.connected == wanted {
             return Ok(Changes::new());
@@ -120,10 +155,7 @@ impl Hosts {
     /// Rotates this host's key if that is due. The next [`Hosts::connect`] applies it.
     pub fn renew_key(&mut self, now_s: u64) {
         let listed_keys = self.own.and_then(|own| self.known.get(&own));
-        if let Err(error) = self.keys.renew(now_s, listed_keys) {
-            // The old keys stay in use.
-            tracing::error!(%error, "cannot change this host's key");
-        }
+        failure::track(KEY_CHANGE, &self.keys.renew(now_s, listed_keys));
     }
 
     /// Publishes this host's public keys, if they have changed.

@@ -300,6 +300,8 @@ fn task(
         tell,
         store,
         hosts: Hosts::new(Some(overlay), keys, handshake),
+        controllers: Vec::new(),
+        hello: watch::Sender::default(),
         traffic_report: Duration::from_secs(60),
         services: Services::new(networks.host().clone(), "/dev/null".into(), None),
     });

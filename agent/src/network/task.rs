@@ -5,12 +5,14 @@
 //! external changes. The host's own rules are restored as soon as the kernel reports a change of
 //! rules or addresses.
 
+mod overlay;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_proto::agent::v1::Hello;
 use nube_proto::agent::v1::NetworkChanges;
 use nube_proto::agent::v1::agent_message::Message;
 use nube_types::{InstanceId, NodeId};
@@ -29,7 +31,6 @@ use super::store::Store;
 use super::update::{Installed, Version};
 use crate::guest::PortSpec;
 use crate::host::{self, clock};
-use crate::metrics;
 use crate::network::firewall::Closed;
 use crate::network::port::Networks;
 use crate::network::service::{LocalPort, Services, Site};
@@ -49,6 +50,7 @@ const CHANGES_SETTLE: Duration = Duration::from_millis(10);
 const REPAIR: Duration = Duration::from_secs(60);
 const METER: Duration = Duration::from_secs(10);
 const HEALTH: Duration = Duration::from_secs(5);
+const HANDSHAKES: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Parts {
@@ -60,6 +62,10 @@ pub struct Parts {
     pub tell: mpsc::Sender<Message>,
     pub store: Store,
     pub hosts: Hosts,
+    /// The route to these gives the overlay address. It is empty if the address is configured.
+    pub controllers: Vec<String>,
+    /// The task keeps its overlay address and its silent peers current.
+    pub hello: watch::Sender<Hello>,
     pub traffic_report: Duration,
     pub services: Services,
 }
@@ -89,6 +95,11 @@ pub struct Task {
     health: Health,
     answers: mpsc::Receiver<health::Answer>,
     changed: Changes,
+    /// Why the last pass was incomplete.
+    failure: Option<String>,
+    /// The stored list of networks is the latest.
+    is_stored: bool,
+    overlay: overlay::History,
 }
 
 impl Task {
@@ -110,6 +121,9 @@ impl Task {
             health: Health::new(sender),
             answers,
             changed: Changes::new(),
+            failure: None,
+            is_stored: true,
+            overlay: overlay::History::default(),
         };
         task.learn(&stored);
         task
@@ -120,8 +134,10 @@ impl Task {
         let mut meter = every(METER);
         let mut traffic = every(self.parts.traffic_report);
         let mut health = every(HEALTH);
+        let mut handshakes = every(HANDSHAKES);
         let traffic_meter = self.parts.networks.meter().clone();
         let mut changes = host::changes::Changes::watch(self.parts.networks.host()).await;
+        self.follow_address().await;
         let mut is_complete = self.settle().await;
         let mut rested = Instant::now();
         loop {
@@ -145,6 +161,7 @@ impl Task {
                 },
                 () = changes.next() => {
                     tokio::time::sleep(CHANGES_SETTLE).await;
+                    self.follow_address().await;
                     self.host = None;
                     is_complete = self.settle().await;
                 }
@@ -153,6 +170,7 @@ impl Task {
                 }
                 _ = repair.tick() => is_complete = self.repair(clock::unix_now_s()).await,
                 _ = meter.tick() => self.read_meters().await,
+                _ = handshakes.tick() => self.check_handshakes().await,
                 _ = traffic.tick() => {
                     self.read_meters().await;
                     self.report_traffic();
@@ -176,20 +194,6 @@ impl Task {
         let _ = tokio::time::timeout(GUEST_WAIT, self.parts.guests.wait_for(are_here)).await;
     }
 
-    /// Keeps WireGuard working, even without a leader. Returns whether that succeeded.
-    pub(super) async fn follow_hosts(&mut self) -> bool {
-        if self.parts.hosts.are_cut_off(&self.parts.networks).await {
-            tracing::warn!("the WireGuard device is gone; recreating it");
-            self.forget_configured();
-            return self.settle().await;
-        }
-        if self.parts.hosts.change_keys() {
-            self.parts.hosts.check_again();
-            return self.settle().await;
-        }
-        true
-    }
-
     /// Makes the next pass compare everything with the kernel's state.
     fn forget_configured(&mut self) {
         self.configured.clear();
@@ -201,6 +205,9 @@ impl Task {
     /// Undoes external changes, and rotates the key if that is due.
     pub(super) async fn repair(&mut self, now_s: u64) -> bool {
         self.forget_configured();
+        if !self.is_stored {
+            self.store(&[]);
+        }
         self.parts.hosts.renew_key(now_s);
         self.settle().await
     }
@@ -212,10 +219,7 @@ impl Task {
     ) -> BTreeSet<InstanceId> {
         changes.extend(std::iter::from_fn(|| self.parts.desired.try_recv().ok()));
         let new = self.learn(&changes);
-        if let Err(error) = self.parts.store.keep(&changes, || self.desired.snapshot()) {
-            // They are applied anyway; a restart would use older networks.
-            tracing::error!(%error, "cannot keep the networks");
-        }
+        self.store(&changes);
         new
     }
 
@@ -235,7 +239,7 @@ impl Task {
     }
 
     /// Applies everything that differs. Returns whether all of it succeeded.
-    pub async fn settle(&mut self) -> bool {
+    async fn apply_differences(&mut self) -> bool {
         let present = self.parts.guests.borrow_and_update().clone();
         let mut by_number: BTreeMap<u32, Present> = BTreeMap::new();
         for (instance, guest) in present {
@@ -405,7 +409,7 @@ impl Task {
             self.configured.insert(number, incomplete);
         }
         let networks = Arc::clone(&self.parts.networks);
-        if !self.done("make network", applied) {
+        if !self.done("configure a network", applied) {
             return false;
         }
         let namespace = networks.namespace(number);
@@ -416,8 +420,7 @@ impl Task {
         if previous_owners.as_ref() != Some(&owners)
             && let Err(error) = networks.meter().ensure(&namespace, number, owners).await
         {
-            tracing::warn!(number, %error, "cannot count a network's traffic");
-            return false;
+            return self.done("count a network's traffic", Err(error));
         }
         if let Some(spec) = configured.spec.clone() {
             let port = |(instance, guest): (&InstanceId, &Guest)| {
@@ -450,23 +453,6 @@ impl Task {
             }
         }
         host
-    }
-
-    /// Counts a step's changes or logs its error. Returns whether it succeeded.
-    fn done(&mut self, step: &'static str, result: std::io::Result<Changes>) -> bool {
-        match result {
-            Ok(changes) => {
-                for (kind, count) in changes {
-                    metrics::events().network_changes(kind, count);
-                    *self.changed.entry(kind).or_default() += count;
-                }
-                true
-            }
-            Err(error) => {
-                tracing::warn!(step, %error, "cannot configure a network");
-                false
-            }
-        }
     }
 
     /// All that this task has changed on the host, by kind.

@@ -16,7 +16,7 @@
 pub mod key;
 mod peers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -104,6 +104,16 @@ impl Wireguard {
         let configure = move || configure(&device, &key, &hosts);
         changes += self.inside.run(configure).await?;
         Ok(changes)
+    }
+
+    /// Returns the hosts with which no session exists.
+    pub async fn silent_peers(&self) -> io::Result<BTreeSet<Ipv4Addr>> {
+        if !self.inside.exists() {
+            return Ok(BTreeSet::new());
+        }
+        let device = self.device.clone();
+        let read = move || DeviceState::parse(&tool::run(WG, &["show", &device, "dump"], "")?);
+        Ok(self.inside.run(read).await?.silent_hosts(unix_now_s()))
     }
 
     /// Makes the device carry guests' packets of this size.

@@ -57,6 +57,7 @@ pub fn desired_instance(mut desired: v1::DesiredInstance) -> Result<DesiredInsta
         desire,
         reboot_count: desired.reboot_count,
         force: desired.force,
+        awaits_turn: desired.awaits_turn,
     })
 }
 

@@ -64,6 +64,8 @@ pub struct DesiredInstance {
     pub reboot_count: u64,
     /// Skip the power button.
     pub force: bool,
+    /// The guest may be prepared but not started, because others have a higher start priority.
+    pub awaits_turn: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

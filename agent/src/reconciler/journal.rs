@@ -139,6 +139,8 @@ impl Journal {
                 for record in self.load()?.into_values() {
                     self.write(&record.unnumbered())?;
                 }
+                // The stored addresses are those of the old cluster.
+                self.set_controllers(&[])?;
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("read", &path, error)),

@@ -185,7 +185,9 @@ fn plan_running(
         }
         Phase::Stopped(_) => Plan::none(),
         Phase::Fetched if !outdated => Plan::verb(Verb::Prepare),
-        Phase::Prepared { fresh: true } if !outdated && permit == LeasePermit::Start => {
+        Phase::Prepared { fresh: true }
+            if !outdated && permit == LeasePermit::Start && !desired.awaits_turn =>
+        {
             Plan::verb(Verb::Start)
         }
         Phase::Prepared { fresh: true } if !outdated => Plan::none(),

@@ -310,6 +310,7 @@ fn desired(desire: Desire, generation: u64) -> DesiredInstance {
         version,
         desire,
         reboot_count: 0,
+        awaits_turn: false,
         force: false,
     }
 }

@@ -74,6 +74,7 @@ pub(super) fn hello(
         overlay_key: Bytes::new(),
         overlay_key_next: Bytes::new(),
         problems: Vec::new(),
+        silent_peers: Vec::new(),
         processor: crate::host::fingerprint::processor_digest(),
         // Filled in once KVM works.
         host_cpu_features: String::new(),

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::Either;
 use nube_types::InstanceId;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -20,7 +21,7 @@ use super::console::port::Port;
 use super::console::pump::Pump;
 use super::qmp::{self, Event, Qmp};
 use super::stderr::StderrTail;
-use super::{pause, socket};
+use super::{pause, read_only, socket};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{Run, Watched};
 
@@ -177,7 +178,15 @@ impl Live {
         stopped.notify_one();
         let channel = live.channel();
         let resumed = Arc::clone(&live.resumed);
-        let breakdown = pause::watch(context.clone(), channel, Arc::clone(&stopped), resumed);
+        let breakdown = match context.is_vm {
+            true => Either::Left(pause::watch(
+                context.clone(),
+                channel,
+                Arc::clone(&stopped),
+                resumed,
+            )),
+            false => Either::Right(read_only::watch(live.run.pid)),
+        };
         let watch = RunWatch {
             stopped,
             context,
@@ -279,8 +288,8 @@ fn forward((qmp, mut incoming): Connection, events: &mpsc::Sender<Event>) -> Qmp
     qmp
 }
 
-/// Kills a VM that cannot continue, and leaves the reason in `broken`. QEMU has written back its
-/// caches when it stopped the VM.
+/// Kills a guest that cannot continue, and leaves the reason in `broken`. QEMU has written back its
+/// caches when it stopped a VM.
 async fn end_if_broken(
     breakdown: impl Future<Output = &'static str>,
     watched: Arc<Watched>,
@@ -289,7 +298,7 @@ async fn end_if_broken(
     let reason = breakdown.await;
     broken.get_or_init(|| reason);
     if let Err(error) = watched.kill() {
-        tracing::warn!(%error, reason, "cannot end a VM that has stopped");
+        tracing::warn!(%error, reason, "cannot end a guest that has stopped");
     }
 }
 

@@ -5,11 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_os::problem::Effect;
 use nube_proto::v1::RenewCertificateRequest;
 use nube_proto::v1::join_service_client::JoinServiceClient;
 use nube_tls::{Identity, KeyRequest};
 use tonic::transport::Channel;
 
+use crate::failure::{self, Work};
 use crate::host::clock::unix_now_s;
 use crate::log::chain;
 use crate::session::blobs::Controllers;
@@ -18,21 +20,27 @@ use crate::session::tls::Tls;
 /// An answer needs one read of the cluster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
+const RENEWAL: Work = Work {
+    check: "certificate renewal",
+    effect: Effect::Degraded,
+    advice: "check the host's clock and the agent's directory",
+};
+
 pub async fn run(tls: Tls, controllers: Controllers) {
     let jitter: f64 = rand::random();
     let mut failures = 0_u32;
     loop {
         let life = tls.identity().life();
         if !life.is_due(unix_now_s(), jitter) {
+            // A session may have renewed an expired certificate.
+            failure::track(RENEWAL, &Ok::<(), String>(()));
             failures = 0;
             tokio::time::sleep(life.look_again_after()).await;
             continue;
         }
-        if let Err(cause) = ask_any(&tls, &controllers).await {
-            if failures == 0 {
-                let left = life.left(unix_now_s());
-                tracing::warn!(cause, ?left, "this node's certificate is not renewed yet");
-            }
+        let renewed = ask_any(&tls, &controllers).await;
+        failure::track(RENEWAL, &renewed);
+        if renewed.is_err() {
             failures = failures.saturating_add(1);
             tokio::time::sleep(life.retry_after(failures)).await;
         } else {

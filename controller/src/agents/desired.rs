@@ -145,8 +145,10 @@ impl<'a> Listed<'a> {
                     .sleep
                     .as_ref()
                     .map(|sleep| (&sleep.policy, sleep.pending, sleep.last.sequence));
+                // An instance that is not held keeps the checksum that 0.3.0 gives it.
+                let held = instance.held_since.map_or("", |_| " held");
                 format!(
-                    "{} {} {} {order:?} {media:?} {sleep:?}",
+                    "{} {} {} {order:?} {media:?} {sleep:?}{held}",
                     instance.id, instance.epoch.0, instance.name
                 )
             }
@@ -186,6 +188,7 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
         spec,
         on_host_failure: convert::host_failure(instance.on_host_failure).into(),
         checksum: 0,
+        awaits_turn: instance.held_since.is_some(),
         lease_extension_ms: instance.failover.map_or(0, |failover| {
             (u64::from(failover.delay_s) * 1000).saturating_sub(LEASE_MS)
         }),

@@ -141,6 +141,14 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
     };
     HostHealth {
         processor: text(&hello.processor),
+        name: text(&hello.node_name),
+        overlay_address: text(&hello.overlay_address),
+        silent_peers: hello
+            .silent_peers
+            .iter()
+            .take(nube_types::limits::NODES_MAX)
+            .map(text)
+            .collect(),
         host_cpu_features: cut(&hello.host_cpu_features, CPU_FEATURES_BYTES_MAX),
         guest_cpu_features: cut(&hello.guest_cpu_features, CPU_FEATURES_BYTES_MAX),
         problems: hello

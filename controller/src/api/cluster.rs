@@ -1,10 +1,13 @@
 //! The API's handlers for the cluster's controllers, hosts, events and operations.
 
 pub(crate) mod adoption;
+pub mod backup_schedule;
 pub mod cluster;
 pub mod cluster_backup;
 pub mod event;
 pub mod join;
+pub mod maintenance;
 pub mod node;
 pub(crate) mod operation;
 pub(crate) mod operator;
+pub mod problem;

@@ -184,6 +184,11 @@ impl Secret {
         hex::encode(self.derive("digest", format!("{purpose} {text}").as_bytes()))
     }
 
+    /// Identifies the secret, and so a cluster and all that were restored from it.
+    pub fn fingerprint(&self) -> String {
+        hex::encode(&self.derive("fingerprint", b"")[..8])
+    }
+
     /// Returns a person's ID. With a password, `issuer` is empty and `subject` is the address.
     pub fn person(&self, issuer: &str, subject: &str) -> PrincipalId {
         let bytes = self.derive("person", format!("{issuer} {subject}").as_bytes());

@@ -109,7 +109,7 @@ impl Parts {
 
 #[derive(Clone)]
 pub struct Blobs {
-    store: Arc<dyn ObjectStore>,
+    pub(super) store: Arc<dyn ObjectStore>,
     /// The same store, with longer timeouts and more retries.
     for_uploads: Arc<dyn ObjectStore>,
     /// `None` for a bucket.
@@ -205,13 +205,17 @@ impl Blobs {
 
     fn bucket(bucket: &Bucket) -> anyhow::Result<Self> {
         let (store, for_uploads) = bucket.open()?;
-        Ok(Self {
-            store: Arc::new(store),
-            for_uploads: Arc::new(for_uploads),
+        Ok(Self::remote(Arc::new(store), Arc::new(for_uploads)))
+    }
+
+    pub(super) fn remote(store: Arc<dyn ObjectStore>, for_uploads: Arc<dyn ObjectStore>) -> Self {
+        Self {
+            store,
+            for_uploads,
             volume: None,
             former: None,
             uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_CALLER_MAX),
-        })
+        }
     }
 
     pub fn local(dir: &std::path::Path) -> anyhow::Result<Self> {

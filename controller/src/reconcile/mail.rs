@@ -1,5 +1,6 @@
 //! Sends mail through the operator's server, and queues the mail that only time causes.
 
+mod bulletin;
 mod text;
 
 use std::time::Duration;

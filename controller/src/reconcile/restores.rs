@@ -102,7 +102,9 @@ pub fn next(
 
 /// Returns whether a suitable host takes no work only until it has finished a cleanup.
 fn has_busy_host(state: &State, plan: &Plan<'_>) -> bool {
-    let is_busy = |host: &Node| host.reachable && !placement::host(state, host).ready;
+    let is_busy = |host: &Node| {
+        host.reachable && host.impairment.is_none() && !placement::host(state, host).ready
+    };
     state
         .hosts()
         .any(|host| is_busy(host) && plan.suits(state, host))

@@ -10,7 +10,7 @@ use nube_state::storage::{damage, upload};
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::leading_term;
+use super::{leading_term, until_deposed};
 use crate::context::{Context, SharedContext};
 use crate::replication::check::{self, Speed};
 
@@ -36,13 +36,8 @@ pub async fn run(context: SharedContext) {
         if version::current(&context.views.now()) < version::V3 {
             continue;
         }
-        let until_deposed = async {
-            while leading_term(&context) == Some(term) {
-                sleep(LEADER_POLL).await;
-            }
-        };
         tokio::select! {
-            () = until_deposed => {}
+            () = until_deposed(&context, term) => {}
             never = read_all(&context) => match never {},
             never = find_missing(&context) => match never {},
             never = recheck_marked(&context) => match never {},

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nube_billing::rfc3339;
 use nube_state::billing::account;
+use nube_state::cluster::problem::{Problem, Severity};
 use nube_state::site::webhook::{self, Delivery, Notice, RecordDelivery, WebhookKey};
 use nube_state::{Command, State};
 use ring::hmac;
@@ -56,8 +57,10 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
     let (_, webhook_id) = webhook;
     let (project, (index, position)) = notice_key;
     let (kind, mut data) = payload(state, &delivery.notice);
-    data["project_id"] = project.to_string().into();
-    data["project_name"] = account::project_name(state, project).into();
+    if project != webhook::WHOLE_CLUSTER {
+        data["project_id"] = project.to_string().into();
+        data["project_name"] = account::project_name(state, project).into();
+    }
     data["currency"] = state.prices.currency.as_str().into();
     let body = json!({ "type": kind, "timestamp": rfc3339(delivery.created_at), "data": data });
     let url = state
@@ -105,9 +108,43 @@ fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) 
             }
             ("invoice.issued", data)
         }
+        Notice::Problems(bulletin) => {
+            let problems = Vec::from_iter(bulletin.problems.iter().map(problem_data));
+            let data = json!({ "problems": problems, "omitted": bulletin.omitted });
+            let is_of_project = bulletin
+                .problems
+                .iter()
+                .any(|problem| problem.audience.is_some());
+            (
+                if is_of_project {
+                    "project.problems"
+                } else {
+                    "cluster.problems"
+                },
+                data,
+            )
+        }
         Notice::CreditExhausted => ("credit.exhausted", json!({})),
         Notice::Test => ("webhook.test", json!({})),
     }
+}
+
+fn problem_data(problem: &Problem) -> serde_json::Value {
+    let finding = &problem.finding;
+    let severity = match finding.severity {
+        Severity::Incident => "incident",
+        Severity::Warning => "warning",
+        Severity::Failure => "failure",
+    };
+    json!({
+        "name": finding.name,
+        "severity": severity,
+        "cause": finding.cause,
+        "affected": finding.affected,
+        "next_step": finding.next_step,
+        "since": rfc3339(problem.since),
+        "ended": problem.ended_at.map(rfc3339),
+    })
 }
 
 fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {

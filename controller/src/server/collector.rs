@@ -54,6 +54,7 @@ fn source(context: &SharedContext) -> Arc<Source> {
         consensus(writer, &raft);
         contents(writer, &state);
         background(writer, &state);
+        problems(writer, &state);
         clocks(writer, for_metrics.clock.compare());
         let lag = state.index.saturating_sub(events().stored_index());
         writer.gauge(
@@ -306,6 +307,33 @@ fn background(writer: &mut MetricsWriter<'_>, state: &State) {
         writer.gauge(name, help, count);
     }
     scaling::write_metrics(writer, state);
+}
+
+fn problems(writer: &mut MetricsWriter<'_>, state: &State) {
+    use nube_state::cluster::problem::{self, Severity};
+
+    let count = |severity| {
+        let open = problem::open(state, None);
+        open.filter(|problem| problem.finding.severity == severity)
+            .count()
+    };
+    writer.gauges(
+        "nube_problems",
+        "Problems that the cluster has now",
+        "severity",
+        [
+            ("warning", count(Severity::Warning)),
+            ("failure", count(Severity::Failure)),
+        ],
+    );
+    let begin_s =
+        |problem: &problem::Problem| (problem.finding.name.clone(), problem.since.seconds());
+    writer.gauges(
+        "nube_problem_since_seconds",
+        "Unix time at which each current problem began",
+        "name",
+        problem::open(state, None).map(begin_s),
+    );
 }
 
 fn site(writer: &mut MetricsWriter<'_>, state: &State) {

@@ -152,7 +152,9 @@ impl PeerService for Service {
 
     async fn get_version(&self, request: Request<GetVersionRequest>) -> Reply<GetVersionResponse> {
         self.check_removed(member_of(&request)?)?;
-        Ok(Response::new(crate::replica::peer::versions::own()))
+        Ok(Response::new(crate::replica::peer::versions::own(
+            &self.context.config.data_dir,
+        )))
     }
 
     async fn fetch_file(&self, request: Request<FetchFileRequest>) -> Reply<Self::FetchFileStream> {

@@ -7,6 +7,7 @@
 //! ```
 
 mod settings;
+pub mod source;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,12 +17,13 @@ use nube_state::identity::access_key;
 use nube_state::{AccessKey, State, codec};
 use serde::Serialize;
 
+use self::source::{Source, TargetArgs};
 use crate::auth::secret;
 use crate::auth::secret::Secret;
 use crate::config::Config;
 use crate::setup::backup::Backup;
+use crate::setup::bootstrap;
 use crate::setup::bootstrap::{Cluster, Host};
-use crate::setup::{backup, bootstrap};
 
 /// The staging directory. While it exists, the restore is incomplete.
 pub const STAGING: &str = "restoring";
@@ -36,9 +38,11 @@ const NODE_FILES: [&str; 4] = ["ca.pem", "tls.pem", "tls.key", "agent.toml"];
 // Both types are called `Args`, and clap's groups take a type's name.
 #[group(skip)]
 pub struct Args {
-    /// The backup file.
+    /// The backup file, or the target of a schedule: a directory or `s3://BUCKET[/PREFIX]`.
     #[arg(long)]
     pub backup: PathBuf,
+    #[command(flatten)]
+    pub target: TargetArgs,
     /// The old cluster's secret: `cluster.secret` of any of its controllers.
     #[arg(long)]
     pub cluster_secret: PathBuf,
@@ -68,6 +72,10 @@ struct Restored {
     sleeping_keys: Vec<SleepingKey>,
     /// What the backup cannot know about billing.
     billing_note: String,
+    /// The files that the target lacked. `None` for a backup file, which has no image files.
+    lost_files: Option<usize>,
+    /// The hosts that must join again.
+    nodes: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -109,12 +117,13 @@ fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
 }
 
 /// Verifies a backup and prints a summary as JSON.
-pub fn show(file: &Path) -> anyhow::Result<()> {
+pub fn show(place: &Path, secret: Option<&Path>, target: &TargetArgs) -> anyhow::Result<()> {
+    let source = tokio::runtime::Runtime::new()?.block_on(Source::open(place, secret, target))?;
     let Backup {
         header,
         state,
         archive,
-    } = backup::load(file)?;
+    } = source.backup;
     let nodes = state.hosts().map(|node| node.facts.name.to_string());
     let summary = serde_json::json!({
         "cluster_id": header.cluster_id,
@@ -134,11 +143,17 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
     args.cluster.check()?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let source = runtime.block_on(Source::open(
+        &args.backup,
+        Some(&args.cluster_secret),
+        &args.target,
+    ))?;
     let Backup {
         header,
         state,
         archive,
-    } = backup::load(&args.backup)?;
+    } = source.backup;
     let secret = read_secret(&args.cluster_secret, &state)?;
     let dir = &args.cluster.dir;
     anyhow::ensure!(
@@ -167,6 +182,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     // Swap it into place, and report.
     let aside = args.replace.then(|| put_aside(dir)).transpose()?.flatten();
     install(&staged.dir, dir, &hosts, &state)?;
+    let lost_files = source.target.map(|target| {
+        let config = Config::load(&dir.join("controller-1/controller.toml"))?;
+        runtime.block_on(source::copy_files(&target, &state, &config))
+    });
+    let lost_files = lost_files
+        .transpose()
+        .context("copying the image files; repeat the restore with --replace")?;
     let restored = Restored {
         cluster_id: cluster.id,
         index: state.index,
@@ -174,6 +196,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         aside,
         sleeping_keys: sleeping_keys(&state),
         billing_note: billing_note(&state),
+        lost_files,
+        nodes: state
+            .hosts()
+            .map(|node| node.facts.name.to_string())
+            .collect(),
     };
     println!("{}", serde_json::to_string(&restored)?);
     eprintln!(
@@ -300,6 +327,7 @@ fn with_new_identity(mut state: State, cluster: &Cluster) -> anyhow::Result<Stat
     // The new cluster's first leader registers its own members.
     state.members = nube_state::Table::default();
     state.join_tokens = nube_state::Table::default();
+    state.problems = nube_state::Table::default();
     Ok(state)
 }
 

@@ -1,6 +1,7 @@
 //! Converts state records to API messages. Every field is set here unless it is input only.
 
 pub mod billing;
+pub mod cluster;
 mod image;
 mod instance;
 pub mod invoice;
@@ -186,6 +187,11 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         zone: facts.zone.clone(),
         state: health.into(),
         drained: node.drained,
+        maintenance_since_ms: node
+            .maintenance
+            .as_ref()
+            .map_or(0, |maintenance| maintenance.since.0),
+        impairment: node.impairment.clone().unwrap_or_default(),
         vcpus_total: facts.vcpus,
         vcpus_used: used.vcpus,
         vcpu_overcommit_percent: node.vcpu_overcommit_percent(),

@@ -16,6 +16,10 @@
 //! - An *operation* is work that outlives its request: a move, a backup or a task (`operation`).
 //! - An *adoption* makes the state follow a host that has an instance or a volume that the state
 //!   does not place there, as after a restore. It deletes no data (`adoption`).
+//! - A *problem* is a health check that does not pass. A *bulletin* tells its *audience* of the
+//!   problems that have begun or ended (`problem`).
+//! - An *impaired* host answers, but gets no new work because of a problem (`node`).
+//! - The *residents* of a host in *maintenance* return to it afterwards (`maintenance`).
 //!
 //! # Invariants
 //!
@@ -43,13 +47,16 @@
 //! ```
 
 pub mod adoption;
+pub mod backup_schedule;
 pub mod clock;
 pub mod event;
 pub mod hash_check;
 pub mod join_token;
+pub mod maintenance;
 pub mod member;
 pub mod node;
 pub mod operation;
 pub mod operator;
+pub mod problem;
 pub mod trust;
 pub mod version;

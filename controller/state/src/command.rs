@@ -1,8 +1,10 @@
 //! The list of all commands. Variants and fields are numbered and append-only: a number is
 //! never reused, and a new field is optional.
 
+mod envelope;
 mod list;
 
+pub use envelope::{Envelope, Request};
 use list::commands;
 use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
@@ -12,8 +14,8 @@ use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
     AccessKeyId, AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId,
     LaunchTemplateId, LoadBalancerId, Nanos, NatGatewayId, NetworkId, NodeId, OperationId,
-    PrefixListId, PrincipalId, ProjectId, RequestId, RouteTableId, ScalingGroupId, SecurityGroupId,
-    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
+    PrefixListId, PrincipalId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId,
+    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId,
 };
 
 pub use crate::billing::account::AddCredit;
@@ -41,6 +43,7 @@ use crate::cluster::version::RaiseClusterVersion;
 use crate::cluster::{
     adoption, clock, hash_check, join_token, member, node, operator, trust, version,
 };
+use crate::cluster::{backup_schedule, maintenance, problem};
 use crate::compute::eviction::{FenceNode, ReplaceInstance};
 use crate::compute::exec::NoteExec;
 pub use crate::compute::instance::command::{
@@ -115,39 +118,6 @@ use crate::storage::{damage, displaced, restore};
 use crate::storage::{image, snapshot, upload};
 pub use crate::tick::{NodeSeen, Tick};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
-
-/// One log entry.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Envelope {
-    /// `None` for the control plane's own commands, which are idempotent.
-    #[n(0)]
-    pub request: Option<Request>,
-    /// The proposing leader's clock. `apply` never lets time go backwards.
-    #[n(1)]
-    pub at: TimestampMs,
-    /// The caller, such as `operator/admin`, for the audit log.
-    #[n(2)]
-    pub actor: String,
-    #[n(3)]
-    pub command: Command,
-    /// Address that the request came from.
-    #[n(4)]
-    pub source: Option<String>,
-}
-
-/// Identifies a client's mutation, so that a retry takes effect only once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Request {
-    /// Request ids are scoped to a project.
-    #[n(0)]
-    pub project: ProjectId,
-    /// Chosen by the client.
-    #[n(1)]
-    pub id: RequestId,
-    /// Hash of the method and parameters. Reusing an id with other parameters is refused.
-    #[cbor(n(2), with = "minicbor::bytes")]
-    pub parameters: [u8; 16],
-}
 
 /// Which state an audit record is built from. A command that deletes its resource needs the state
 /// before. Records are part of the state hash, so a command's choice never changes.
@@ -493,4 +463,20 @@ commands! {
     169 since 3 MarkFiles(c: MarkFiles) => damage::mark;
     170 since 3 AcknowledgeBackup { 0 project: ProjectId, 1 id: BackupId }
         => backup::acknowledge, After backup::note_acknowledge;
+    171 since 3 ChangeProblems { 0 audience: problem::Audience, 1 change: problem::ChangeProblems }
+        => problem::change;
+    /// `None` lets the host take new work again.
+    172 since 3 SetNodeImpairment { 0 id: NodeId, 1 impairment: Option<String> }
+        => node::command::set_impairment;
+    173 since 3 BeginMaintenance(c: EvacuateNode) => maintenance::begin, After maintenance::note_begin;
+    174 since 3 EndMaintenance { 0 id: NodeId, 1 first_operation: OperationId }
+        => maintenance::end, After maintenance::note_end;
+    /// The turn of these held instances has come.
+    175 since 3 ReleaseStarts { 0 ids: Vec<InstanceId> } => instance::start_order::release;
+    176 since 3 SetMemberAddress(c: member::NewMember) => member::set_address, After member::note_address;
+    /// `None` removes the schedule.
+    177 since 3 SetClusterBackupSchedule { 0 plan: Option<Box<backup_schedule::Plan>> }
+        => backup_schedule::set, After backup_schedule::note_set;
+    178 since 3 RecordClusterBackup { 0 revision: u64, 1 attempt: backup_schedule::Attempt }
+        => backup_schedule::record;
 }

@@ -47,6 +47,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     settings(state, &mut violations);
     scaling::broken(state, &mut violations);
     sessions(state, &mut violations);
+    upkeep(state, &mut violations);
     reference::broken(state, &mut violations);
     networks::broken(state, &mut violations);
     storage::broken(state, &mut violations);
@@ -92,6 +93,30 @@ fn sessions(state: &State, violations: &mut Vec<String>) {
         let fits = (1..=session::ENDED_PER_KEY_MAX).contains(&ended.sessions.len());
         if !fits || state.access_keys.get(&ended.key).is_none() {
             violations.push(format!("C17: the logouts of {} are invalid", ended.key));
+        }
+    }
+}
+
+/// H: a host in maintenance takes no work, only a starting instance is held, and no end of a problem
+/// is announced while the problem lasts.
+fn upkeep(state: &State, violations: &mut Vec<String>) {
+    for host in state.nodes.iter() {
+        if host.maintenance.is_some() && !host.drained {
+            violations.push(format!("H: {} is open in its maintenance", host.facts.name));
+        }
+    }
+    for instance in state.instances.iter() {
+        let is_starting = matches!(
+            instance.state,
+            InstanceState::Pending | InstanceState::Starting
+        );
+        if instance.held_since.is_some() && !is_starting {
+            violations.push(format!("H: {} is held and does not start", instance.id));
+        }
+    }
+    for problem in state.problems.iter() {
+        if problem.is_open() && problem.announced == crate::cluster::problem::Announced::End {
+            violations.push(format!("H: `{}` is not over", problem.finding.name));
         }
     }
 }

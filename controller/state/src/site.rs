@@ -9,7 +9,8 @@
 //!   carries it out and records each step.
 //! - An *ACME binding* is the credential with which an authority ties an ACME account to its
 //!   customer.
-//! - A *notice* reports an invoice, a budget threshold or used-up credit, or tests a webhook.
+//! - A *notice* reports an invoice, a budget threshold, used-up credit or problems, or tests a
+//!   webhook.
 //! - A *delivery* is a notice that waits to be sent to one webhook (`webhook`).
 //! - A *topic* says what a queued mail is about. The leader finds the recipients and writes the
 //!   text at each attempt (`mail`).

@@ -378,3 +378,10 @@ pub struct InitCluster {
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub defaults_of_0_4: bool,
 }
+
+impl State {
+    /// Returns whether what was stored at this log index has come from a backup.
+    pub fn was_restored_since(&self, index: u64) -> bool {
+        self.cluster.and_then(|cluster| cluster.restored_at) >= Some(index)
+    }
+}

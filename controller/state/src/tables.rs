@@ -14,12 +14,14 @@ use crate::billing::invoice::Invoice;
 use crate::billing::ledger::Description;
 use crate::billing::overrun::Overrun;
 use crate::billing::traffic::{TrafficCounter, TrafficUsage};
+use crate::cluster::backup_schedule::ClusterBackupSchedule;
 use crate::cluster::event::{Event, Note};
 use crate::cluster::hash_check::Marks;
 use crate::cluster::join_token::JoinToken;
 use crate::cluster::member::Member;
 use crate::cluster::node::Node;
 use crate::cluster::operation::Operation;
+use crate::cluster::problem::Problem;
 use crate::codec::StoredTable;
 use crate::compute::eviction::Eviction;
 use crate::compute::instance::Instance;
@@ -219,6 +221,8 @@ tables! {
     63: aws: AwsSettings;
     64: displaced: Displaced;
     65: damaged_files: DamagedFile;
+    66: problems: Problem;
+    67: cluster_backups: ClusterBackupSchedule;
 }
 
 impl State {

@@ -72,8 +72,19 @@ impl Discovery {
         }
     }
 
-    pub(crate) fn is_configured(&self, address: &String) -> bool {
+    fn is_configured(&self, address: &String) -> bool {
         self.configured.contains(address)
+    }
+
+    /// Returns whether a controller should answer at this address. A client that is configured with
+    /// a member's own address is expected to reach the other members too.
+    pub(crate) fn is_expected(&self, address: &String) -> bool {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut past_and_present = known.members.iter().chain(&known.removed);
+        match self.is_configured(address) {
+            true => !known.removed.contains(address),
+            false => past_and_present.any(|member| self.is_configured(member)),
+        }
     }
 
     /// Returns all addresses in the order in which to try them, and how many of the first are

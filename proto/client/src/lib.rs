@@ -198,13 +198,13 @@ impl Client {
         Ok(())
     }
 
-    /// The address and link of each configured controller, for commands that query all of them.
+    /// The address and link of each current controller, for commands that query all of them.
     pub fn each(&self) -> impl Iterator<Item = (&str, Link)> {
         let discovery = self.discovery.as_ref();
         self.targets
             .iter()
             .filter(move |target| {
-                discovery.is_none_or(|discovery| discovery.is_configured(&target.address))
+                discovery.is_none_or(|discovery| discovery.is_expected(&target.address))
             })
             .map(move |target| (target.address.as_str(), self.link(target)))
     }

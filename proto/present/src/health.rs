@@ -3,6 +3,8 @@
 pub mod billing;
 pub mod cluster;
 pub mod load;
+pub mod problem;
+pub mod upkeep;
 
 use nube_proto::v1::{HostProblem, HostProblemEffect};
 use serde_json::{Value as Json, json};
@@ -40,6 +42,10 @@ pub struct Check {
     pub todo: String,
     /// Shell commands that apply the fix.
     pub commands: Vec<String>,
+    /// The projects, servers or disks that it affects, in words. May be empty.
+    pub affected: String,
+    /// When the leader first found it; 0 if that is not known.
+    pub since_ms: u64,
 }
 
 impl Check {
@@ -57,7 +63,13 @@ impl Check {
             found: found.into(),
             todo: todo.into(),
             commands: Vec::new(),
+            affected: String::new(),
+            since_ms: 0,
         }
+    }
+
+    pub fn affecting(self, affected: String) -> Self {
+        Self { affected, ..self }
     }
 
     /// The area for people. Programs read `cell` from the JSON.
@@ -123,6 +135,18 @@ pub fn links(report: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
     checks
 }
 
+/// Returns a few names, and how many more there are.
+fn named<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    const NAMED_MAX: usize = 5;
+    let names: Vec<&str> = names.collect();
+    let mut text = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>();
+    let rest = format!("{} more", names.len().saturating_sub(NAMED_MAX));
+    if names.len() > NAMED_MAX {
+        text.push(&rest);
+    }
+    text.join(", ")
+}
+
 pub fn worst(checks: &[Check]) -> Verdict {
     let verdicts = checks.iter().map(|check| check.verdict);
     verdicts.max().unwrap_or(Verdict::Ok)
@@ -137,6 +161,8 @@ pub fn json(checks: &[Check]) -> Json {
             "found": check.found,
             "todo": check.todo,
             "commands": check.commands,
+            "affected": check.affected,
+            "since_ms": check.since_ms.to_string(),
         })
     };
     json!({

@@ -13,6 +13,7 @@ use nube_proto::v1::{
     CheckStorageRequest, GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest,
     ListInstancesRequest, ListInvoicesRequest, ListNodesRequest, StorageCheck,
 };
+use nube_proto::v1::{ListProblemsRequest, Problem};
 
 use nube_client::error::{Error, Result};
 use nube_client::{Client, Link};
@@ -184,7 +185,24 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
             "run this again",
         )),
     }
+    match problems(client).await {
+        Ok(problems) => health::problem::merge(&mut checks, &problems),
+        Err(error) => checks.push(Check::warn(
+            "cell",
+            "problems",
+            first_line(error),
+            "run this again",
+        )),
+    }
     checks
+}
+
+/// Returns the leader's list of problems. A cluster of an earlier release has none.
+pub async fn problems(client: &Client) -> Result<Vec<Problem>> {
+    match client.call("list problems", ListProblemsRequest {}).await {
+        Err(error) if error.is_unimplemented() => Ok(Vec::new()),
+        listed => listed.map(|listed| listed.problems),
+    }
 }
 
 /// Fetches the cluster's time, its nodes, and the instances of all projects.
@@ -202,6 +220,8 @@ async fn load(client: &Client) -> Result<Load> {
         now_ms: cluster.time_ms,
         nodes: nodes.nodes,
         instances: listed.instances,
+        // The names of the affected projects come with the leader's problems.
+        projects: BTreeMap::new(),
     })
 }
 

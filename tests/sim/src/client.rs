@@ -10,6 +10,7 @@ pub mod settings;
 pub mod site;
 pub mod storage;
 mod tools;
+mod upkeep;
 mod uplink;
 pub mod watch;
 

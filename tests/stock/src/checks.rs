@@ -9,4 +9,5 @@ pub mod join;
 pub mod moves;
 pub mod power;
 pub mod sleep;
+pub mod upkeep;
 pub mod uplink;

@@ -55,7 +55,7 @@ impl Scenario {
             println!("{error:#}");
             host.print_logs();
             // A step that passes after manual help still fails the test.
-            self.failed.push(name.to_owned());
+            self.failed.push(format!("{name} ({error})"));
             if !pause(host) {
                 return Err(error.context(format!("failed: {}", self.failed.join("; "))));
             }

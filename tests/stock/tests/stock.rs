@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use nube_stock_tests::checks::{
-    catalog, containers, firewall, guests, init, join, moves, power, sleep, uplink,
+    catalog, containers, firewall, guests, init, join, moves, power, sleep, upkeep, uplink,
 };
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
 
@@ -19,7 +19,6 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
     let host = &mut debian_12(&mut test)?;
     first_instances(&mut test, host)?;
     test.check("NTP status", host, init::controller_only_reads_the_clock);
-    test.check("fast devices", host, guests::new_vm_has_fast_devices);
     test.finish()
 }
 
@@ -32,6 +31,7 @@ fn debian_12_survives_changes_and_serves_its_guests() -> Result<()> {
     let host = &mut debian_12(&mut test)?;
     first_instances(&mut test, host)?;
     slow_checks(&mut test, host);
+    test.check("fast devices", host, guests::new_vm_has_fast_devices);
     test.check("second init", host, init::second_run_changes_nothing);
     test.check("nft flush", host, firewall::flush_keeps_the_host_closed);
     test.check("FORWARD DROP", host, firewall::forward_drop_is_diagnosed);
@@ -133,6 +133,35 @@ fn a_cluster_survives_faults_and_grows() -> Result<()> {
     let h2 = &mut test.host("h2", Release::Debian12, on_lan(b, Hardware::default()))?;
     second_host(&mut test, h1, h2)?;
     test.check("final bill", h1, guests::bill_is_exact);
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock"]
+fn a_roll_reboots_a_host_and_a_restore_brings_the_cluster_back() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let [a, b] = Lan::pair()?;
+    let on_lan = |lan| Hardware {
+        lan: Some(lan),
+        ..Hardware::default()
+    };
+    let h1 = &mut test.host("h1", Release::Debian12, on_lan(a))?;
+    let h2 = &mut test.host("h2", Release::Debian12, on_lan(b))?;
+    test.require("copy the images", h1, guide::seed_images)?;
+    test.require("install on h1", h1, guide::install_package)?;
+    test.require("install on h2", h2, guide::install_package)?;
+    test.require("init", h1, |h1| {
+        h1.run(&format!("cloudctl init --address {}", a.address()))
+    })?;
+    let line = test.require("node add", h1, |h1| join::line(h1, join::MORE_HOSTS))?;
+    test.require("node joins", h2, |h2| join::host_joins(h1, h2, &line))?;
+    test.require("a container on h2", h1, |h1| {
+        upkeep::launch_on_second_host(h1)
+    })?;
+    test.check_boot("roll with a reboot", h2, |h2| upkeep::roll_reboots(h1, h2));
+    test.check("restore", h2, |h2| {
+        upkeep::cluster_is_restored(h1, h2, &a.address())
+    });
     test.finish()
 }
 

@@ -141,7 +141,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         // Inspects the host, and knows nothing about clusters.
         package: "nube-os",
-        may_know: &[],
+        may_know: &["nube-types"],
         must_not_reach: IMPURE,
     },
     Crate {

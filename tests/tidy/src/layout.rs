@@ -37,7 +37,7 @@ const AGENT_LAYERS: &[&[&str]] = &[
     &["network"],
     &["guest"],
     &["host"],
-    &["config", "error", "log", "metrics"],
+    &["config", "error", "failure", "log", "metrics"],
 ];
 
 /// The controller's modules from the top down. Each imports only from lines below its own.
@@ -45,7 +45,8 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["lib", "main", "fixture"],
     &["server"],
     &["api"],
-    &["setup", "reconcile"],
+    &["reconcile"],
+    &["setup"],
     &["agents", "archive", "provider"],
     &["replication"],
     &["context"],

@@ -1,14 +1,67 @@
-//! The network task's reports to the leader: traffic totals, and the health of balancers' targets.
+//! The network task's reports to the leader: its failures, traffic totals, and the health of
+//! balancers' targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nube_os::problem::Effect;
+use nube_proto::agent::v1::NetworkChanges;
 use nube_proto::agent::v1::agent_message::Message;
 
 use super::Task;
+use crate::failure::{self, Work};
+use crate::metrics;
 use crate::network::guests::Present;
 use crate::network::health;
+use crate::network::kernel::Changes;
+
+const RULES: Work = Work {
+    check: "guest networks",
+    effect: Effect::NoNetwork,
+    advice: "the agent keeps trying; run `cloudctl doctor --host` there",
+};
+const STORE: Work = Work {
+    check: "stored networks",
+    effect: Effect::Degraded,
+    advice: "check the agent's data directory; without a leader, a restart would use older networks",
+};
+const METERS: Work = Work {
+    check: "traffic meters",
+    effect: Effect::Degraded,
+    advice: "read the agent's log; the traffic is not billed meanwhile",
+};
 
 impl Task {
+    /// Runs one pass, and returns whether all of it succeeded.
+    pub async fn settle(&mut self) -> bool {
+        let is_complete = self.apply_differences().await;
+        failure::track(RULES, &self.failure.take().map_or(Ok(()), Err));
+        is_complete
+    }
+
+    /// Counts a step's changes or notes its error. Returns whether it succeeded.
+    pub(super) fn done(&mut self, step: &'static str, result: std::io::Result<Changes>) -> bool {
+        match result {
+            Ok(changes) => {
+                for (kind, count) in changes {
+                    metrics::events().network_changes(kind, count);
+                    *self.changed.entry(kind).or_default() += count;
+                }
+                true
+            }
+            Err(error) => {
+                self.failure
+                    .get_or_insert(format!("cannot {step}: {error}"));
+                false
+            }
+        }
+    }
+
+    /// Changes that cannot be stored are applied anyway.
+    pub(super) fn store(&mut self, changes: &[NetworkChanges]) {
+        let stored = self.parts.store.keep(changes, || self.desired.snapshot());
+        self.is_stored = stored.is_ok();
+        failure::track(STORE, &stored);
+    }
     pub(super) fn check_targets(&mut self, by_number: &BTreeMap<u32, Present>) {
         let mut wanted = BTreeMap::new();
         for (number, guests) in by_number {
@@ -23,17 +76,15 @@ impl Task {
     pub(super) async fn read_meters(&self) {
         let networks = &self.parts.networks;
         let numbers: BTreeSet<u32> = self.configured.keys().copied().collect();
+        let mut result = Ok(());
         for number in numbers {
             let namespace = networks.namespace(number);
-            if namespace.exists()
-                && let Err(error) = networks.meter().read(&namespace, number).await
-            {
-                tracing::warn!(number, %error, "cannot read a network's traffic");
+            if namespace.exists() {
+                let read = networks.meter().read(&namespace, number).await;
+                result = result.and(read.map(drop));
             }
         }
-        if let Err(error) = networks.meter().keep() {
-            tracing::error!(%error, "cannot keep traffic totals");
-        }
+        failure::track(METERS, &result.and(networks.meter().keep()));
     }
 
     /// A report may be dropped, because totals are cumulative and sent again.

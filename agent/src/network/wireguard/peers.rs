@@ -1,7 +1,7 @@
 //! Computes `wg set` arguments from the output of `wg show DEVICE dump`. No I/O. Only differences
 //! are written, because resetting a peer loses packets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -124,6 +124,17 @@ impl DeviceState {
         changes
     }
 
+    /// Keepalives renew the session with every host that can be reached.
+    pub fn silent_hosts(&self, now_s: u64) -> BTreeSet<Ipv4Addr> {
+        let silent = self
+            .peers
+            .values()
+            .filter(|peer| now_s.abs_diff(peer.proved_at_s) > SILENT_S);
+        silent
+            .filter_map(|peer| peer.range.strip_suffix("/32")?.parse().ok())
+            .collect()
+    }
+
     /// The key that a host currently uses. It handshakes with its next key only after switching, so
     /// the switch is detected even without a controller.
     fn used(&self, keys: &PublicKeys) -> PublicKey {
@@ -237,5 +248,18 @@ mod test {
         ] {
             assert!(DeviceState::parse(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_host_is_silent_without_a_session_for_the_key_in_use() {
+        let peers = [
+            (1, "192.0.2.1/32", NOW_S - SILENT_S),
+            (2, "192.0.2.2/32", 0),
+            (3, "", 0),
+        ];
+        assert_eq!(
+            device("", &peers).silent_hosts(NOW_S),
+            BTreeSet::from([TWO])
+        );
     }
 }

@@ -115,6 +115,7 @@ impl Slot {
             desire: Desire::Stopped,
             reboot_count: 0,
             force: true,
+            awaits_turn: false,
         }
     }
 

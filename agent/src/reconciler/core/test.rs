@@ -223,6 +223,7 @@ impl World {
                 })),
             },
             reboot_count: u64::from(desire == 3),
+            awaits_turn: false,
             force: false,
         }
     }

@@ -97,6 +97,7 @@ fn desired(desire: Desire, epoch: u32, generation: u64) -> DesiredInstance {
         version: version(epoch, generation),
         desire,
         reboot_count: 0,
+        awaits_turn: false,
         force: false,
     }
 }

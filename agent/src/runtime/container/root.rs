@@ -25,7 +25,7 @@ pub const BASE: &str = "/tmp/base";
 /// Files that stand for some of `/proc`, so that a container sees its own size (`view.rs`).
 pub const VIEW: &str = "/tmp/view";
 /// The file system of its own disk.
-pub const DISK: &str = "/tmp/disk";
+pub const DISK: &str = crate::sandbox::read_only::DISK;
 /// Where cgroups of version 2 are mounted beside those of version 1. `crun` refuses hosts
 /// with both, and containers are limited by version 1 there.
 const HYBRID: &str = "/sys/fs/cgroup/unified";

@@ -26,7 +26,7 @@ use crate::host::unless_absent;
 use crate::sandbox::Host;
 use crate::volume::Disk;
 
-const TOP: &str = "/tmp/volumes";
+const TOP: &str = crate::sandbox::read_only::VOLUMES;
 /// A container's links are followed, but not out of its root file system.
 const IN_ROOT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_MAGICLINKS)

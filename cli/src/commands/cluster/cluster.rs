@@ -2,7 +2,8 @@
 
 pub mod args;
 mod backup;
-mod certificate;
+pub mod backup_schedule;
+pub mod certificate;
 pub mod differences;
 
 use nube_client::Client;
@@ -42,6 +43,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         } => differences::adopt(app, held, name, file_system).await,
         Verb::Discard { held, confirm } => differences::discard(app, held, confirm).await,
         Verb::Backup(args) => backup::run(app, &args).await,
+        Verb::BackupSchedule(args) => backup_schedule::run(app, args).await,
+        Verb::Roll(args) => super::roll::run(app, args).await,
+        Verb::SetAddress {
+            member,
+            address,
+            agent_address,
+        } => member::set_address(app, member, address, agent_address).await,
         Verb::Restore(args) => super::up::restore(app, args).await,
         Verb::Members => {
             let cluster = get_from_all(&app.client()?).await?;

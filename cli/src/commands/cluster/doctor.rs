@@ -39,6 +39,12 @@ pub fn view(style: Style, checks: &[Check]) -> String {
         let word = check.verdict.word();
         let name = escape(&check.name);
         text.push_str(&format!("  {word:4}  {name}: {}\n", escape(&check.todo)));
+        if check.since_ms != 0 {
+            text.push_str(&format!("        since {}\n", time(check.since_ms)));
+        }
+        if !check.affected.is_empty() {
+            text.push_str(&format!("        affects {}\n", escape(&check.affected)));
+        }
         for command in &check.commands {
             text.push_str(&format!("          {}\n", escape(command)));
         }
@@ -65,7 +71,7 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_os::firewall::FORWARDING;
 use nube_present::health::{Check, Verdict};
-use nube_present::text::{escape, plural};
+use nube_present::text::{escape, plural, time};
 use nube_report::survey;
 
 use self::args::Doctor;

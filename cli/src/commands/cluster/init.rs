@@ -6,6 +6,7 @@
 //! ```
 
 pub mod args;
+mod restore;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -24,6 +25,7 @@ use nube_proto::v1::{
 use nube_types::Name;
 
 use self::args::Init;
+use super::backup_source::Source;
 use super::join::{self, Token};
 use super::system::{self, HOME, Service};
 use super::up::layout::{binary, keep_private};
@@ -64,18 +66,20 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     let name = node_name(&args)?;
     let _lock = system::check_and_lock()?;
     keep_private();
+    if let Some((place, secret)) = args.restore.as_deref().zip(args.secret.as_deref()) {
+        let source = Source {
+            place,
+            secret,
+            choice: &args.choice,
+        };
+        return restore::run(app, &args, &source).await;
+    }
     let progress = Progress::new();
     let track = progress.track("init");
     track.doing("checking this host");
     let warnings = create_cluster(&args)?;
     Service::Controller.start()?;
-    let client = crate::client::open(&Global {
-        config: Some(home("client.toml")),
-        context: None,
-        project: None,
-        request_id: None,
-        ..app.global.clone()
-    })?;
+    let client = own_client(app)?;
     track.doing("waiting for the controller");
     let is_ready =
         |status: &nube_proto::v1::Cluster| !cluster::is_upgrading(status) && status.projects > 0;
@@ -118,6 +122,16 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
         _ => owners_link(&client).await?,
     };
     next_steps(app, &cluster.id, &node, &link, &suggestions)
+}
+
+fn own_client(app: &App) -> Result<Client> {
+    crate::client::open(&Global {
+        config: Some(home("client.toml")),
+        context: None,
+        project: None,
+        request_id: None,
+        ..app.global.clone()
+    })
 }
 
 /// Whether there is neither a person nor an invitation to a cluster role.
@@ -172,23 +186,31 @@ fn create_cluster(args: &Init) -> Result<Vec<nube_os::problem::Problem>> {
         system::check(true, &[])?
     } else {
         refuse_member()?;
-        let address = args.address.map_or_else(
-            || system::address_towards(&[OUTSIDE_ADDRESS.to_owned()]),
-            Ok,
-        )?;
-        let address = SocketAddr::new(address, args.port.unwrap_or(system::PORT));
-        let listen = [address.to_string(), format!("127.0.0.1:{}", address.port())];
-        let warnings = system::check(true, &listen)?;
-        stage(address)?;
+        let address = own_address(args)?;
+        let warnings = system::check(true, &listeners(address))?;
+        stage(|dir| {
+            let mut bootstrap = Command::new(binary("cloud-controller")?);
+            add_cluster_arguments(bootstrap.arg("bootstrap"), address, dir);
+            quietly(&mut bootstrap).context("creating the cluster's CA and files")
+        })?;
         warnings
     };
     if home(STAGED).exists() {
         move_into_place().context(format!("moving the cluster's files into `{HOME}`"))?;
     }
     refuse_other_address(args)?;
-    let mut renew = Command::new(binary("cloud-controller")?);
-    quietly(renew.args(["certify-operator", "--if-due"])).context("the operator's certificate")?;
+    cluster::certificate::certify_on_controller()?;
     Ok(warnings)
+}
+
+fn own_address(args: &Init) -> Result<SocketAddr> {
+    let from_routes = || system::address_towards(&[OUTSIDE_ADDRESS.to_owned()]);
+    let ip = args.address.map_or_else(from_routes, Ok)?;
+    Ok(SocketAddr::new(ip, args.port.unwrap_or(system::PORT)))
+}
+
+fn listeners(address: SocketAddr) -> [String; 2] {
+    [address.to_string(), format!("127.0.0.1:{}", address.port())]
 }
 
 fn refuse_member() -> Result<()> {
@@ -203,7 +225,7 @@ fn refuse_member() -> Result<()> {
     Err(Error::failed(text).hint("`init` is for the first host of a new cluster"))
 }
 
-/// A cluster's address cannot change after it is created.
+/// Only `cluster set-address` changes the address of an existing controller.
 fn refuse_other_address(args: &Init) -> Result<()> {
     let config = home("client.toml");
     let profile = crate::config::Locations {
@@ -228,29 +250,28 @@ fn refuse_other_address(args: &Init) -> Result<()> {
     Err(Error::usage(text).hint("leave out --address and --port"))
 }
 
-/// Bootstraps a cluster of one controller in a temporary directory, then renames it to `STAGED`.
-fn stage(address: SocketAddr) -> Result<()> {
+/// Describes a cluster of one controller and no hosts.
+fn add_cluster_arguments(command: &mut Command, address: SocketAddr, dir: &Path) {
+    let ip = address.ip().to_string();
+    let port = address.port().to_string();
+    command.args(["--controllers", "1", "--nodes", "0"]);
+    command.args(["--address", &ip, "--underlay", &ip, "--base-port", &port]);
+    command.args(["--memory-mib-per-node", "1", "--vcpus-per-node", "1"]);
+    command.arg("--dir").arg(dir);
+}
+
+/// Has a cluster written to a temporary directory, then renames that to `STAGED`.
+fn stage<T>(write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let partial = home(&format!("{STAGED}.new"));
     let what = format!("`{}`", partial.display());
     if partial.exists() {
         fs::remove_dir_all(&partial).context(&what)?;
     }
-    let ip = address.ip().to_string();
-    let port = address.port().to_string();
-    let mut bootstrap = Command::new(binary("cloud-controller")?);
-    bootstrap.args(["bootstrap", "--controllers", "1", "--nodes", "0"]);
-    bootstrap.args(["--address", &ip, "--underlay", &ip, "--base-port", &port]);
-    bootstrap.args([
-        "--memory-mib-per-node",
-        "1",
-        "--vcpus-per-node",
-        "1",
-        "--dir",
-    ]);
-    quietly(bootstrap.arg(&partial)).context("creating the cluster's CA and files")?;
+    let written = write(&partial)?;
     // The controller has the CA's key; a second copy would only add risk.
     fs::remove_file(partial.join("pki/ca.key")).context(&what)?;
-    fs::rename(&partial, home(STAGED)).context(&what)
+    fs::rename(&partial, home(STAGED)).context(&what)?;
+    Ok(written)
 }
 
 fn move_into_place() -> std::io::Result<()> {
@@ -265,7 +286,8 @@ fn move_into_place() -> std::io::Result<()> {
             fs::rename(from, to)?;
         }
     }
-    fs::remove_dir(home(STAGED))?;
+    // A restore has also written keys for the hosts, which get others when they join.
+    fs::remove_dir_all(home(STAGED))?;
     fs::File::open(HOME)?.sync_all()
 }
 

@@ -1,4 +1,4 @@
-//! Membership commands: `cluster add|remove|promote` and `node add`.
+//! Membership commands: `cluster add|remove|promote|set-address` and `node add`.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -6,6 +6,7 @@ use nube_present::text::{shell_word, time};
 use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeMemberRequest, CreateJoinTokenRequest, CreateJoinTokenResponse, JoinRole, NodeCeiling,
+    SetMemberAddressRequest,
 };
 
 use crate::commands::App;
@@ -68,6 +69,24 @@ pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
         .await?;
     let render = |_| format!("member {member} is removed; its directory may be deleted\n");
     app.output.message(&done, render)
+}
+
+pub async fn set_address(
+    app: &App,
+    member: u64,
+    address: String,
+    agent_address: Option<String>,
+) -> Result<()> {
+    let client = app.client()?;
+    let text = format!("controller {member} is expected at {address}");
+    let request = SetMemberAddressRequest {
+        request_id: client.request_id(),
+        member_id: member,
+        address,
+        agent_address: agent_address.unwrap_or_default(),
+    };
+    app.output
+        .line(&client.call("change address", request).await?, &text)
 }
 
 pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {

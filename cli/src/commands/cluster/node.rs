@@ -39,6 +39,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             confirm,
         } => return remove(app, &client, node, force, confirm).await,
         Verb::Recover(args) => return restore::recover(app, &client, args).await,
+        Verb::Maintain(args) => return super::maintenance::run(app, &client, args).await,
         Verb::Show { node } => get(&client, node).await?,
         Verb::Drain {
             node,

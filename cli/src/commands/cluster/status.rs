@@ -1,4 +1,4 @@
-//! `status`: summarizes controllers, nodes, instances and the bill.
+//! `status`: summarizes controllers, nodes, instances, the bill and the problems.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use nube_client::error::{Exit, Result};
 use nube_os::version::release;
 use nube_present::json::value;
 use nube_present::text::{enum_word, escape, plural, time};
-use nube_proto::v1::{Bill, Cluster, Instance, Node};
+use nube_proto::v1::{Bill, Cluster, Instance, Node, Problem};
 use serde_json::json;
 
 use super::{cluster, node};
@@ -40,15 +40,26 @@ pub async fn run(app: &App) -> Result<()> {
     };
     let nodes = node::list_all(&client).await?.nodes;
     let listed: Result<Vec<_>, _> = nodes.iter().map(value).collect();
+    let problems = nube_report::survey::problems(&client).await?;
+    let listed_problems: Result<Vec<_>, _> = problems.iter().map(value).collect();
     answer = json!({
         "cluster": value(&cluster)?,
         "nodes": listed?,
         "instances_by_state": states,
         "to_upgrade": to_upgrade(&cluster, &nodes),
         "bill": answer["bill"],
+        "problems": listed_problems?,
     });
-    let view = |style| view(style, &cluster, &nodes, &states, &bill);
+    let view =
+        |style| view(style, &cluster, &nodes, &states, &bill) + &problem_list(style, &problems);
     app.output.value(&answer, view)
+}
+
+fn problem_list(style: Style, problems: &[Problem]) -> String {
+    match problems {
+        [] => String::new(),
+        _ => format!("\n{}", crate::output::table::list(style, problems)),
+    }
 }
 
 fn by_state(instances: &[Instance]) -> BTreeMap<String, usize> {

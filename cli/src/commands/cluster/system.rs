@@ -71,6 +71,11 @@ impl Service {
         started.map_err(|error| self.explain(Error::failed(format!("starting {unit}: {error:#}"))))
     }
 
+    pub fn stop(self) -> Result<()> {
+        let unit = self.unit();
+        quietly(Command::new("systemctl").args(["stop", &unit])).context(format!("stopping {unit}"))
+    }
+
     /// Adds the end of the service's log to an error.
     pub fn explain(self, error: Error) -> Error {
         let unit = self.unit();
@@ -144,7 +149,10 @@ pub fn boot_id() -> String {
 
 /// Whether instances can still start despite the problem.
 pub fn is_warning(problem: &Problem) -> bool {
-    matches!(problem.effect, Effect::Degraded | Effect::NoInternet)
+    matches!(
+        problem.effect,
+        Effect::Degraded | Effect::NoInternet | Effect::NoNetwork
+    )
 }
 
 /// Runs the agent's checks of cgroups, network devices and QEMU.

@@ -1,8 +1,8 @@
-//! The flags for what happens to an instance when its host is lost.
+//! The flags for what happens to an instance when its host is lost or restarts.
 
 use clap::{Args, ValueEnum};
 use nube_proto::v1::HostFailurePolicy;
-use nube_types::limits::RESTORE_DELAY_S;
+use nube_types::limits::{RESTORE_DELAY_S, START_PRIORITY_MAX};
 
 // No doc comment: clap would show it instead of the command's help.
 #[derive(Debug, Args)]
@@ -16,6 +16,10 @@ pub struct HostFailure {
     /// that long, the host stops the instance until one does. Default: 10m.
     #[arg(long, value_name = "TIME", value_parser = parse_delay)]
     restore_delay: Option<u32>,
+    /// After a restart of its host or the cluster, the instance waits for the project's instances with a
+    /// higher priority, 0 to 100. Default: 0.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(START_PRIORITY_MAX)))]
+    pub start_priority: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -163,6 +163,7 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         if_revision: args.if_revision,
         on_host_failure: on_host_failure.into(),
         restore_delay_seconds: args.host_failure.delay_seconds(),
+        start_priority: args.host_failure.start_priority.unwrap_or_default(),
         ip: args.ip.map(|ip| ip.to_string()).unwrap_or_default(),
         delete_protection: args.protect,
         expires_at_ms: args.expires.unwrap_or_default().at_ms,

@@ -25,7 +25,7 @@ use crate::{complete, confirm};
 /// The hardware of a VM, and what happens if its host is lost, change only while it is stopped.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["disk_bus", "network_card", "machine", "clock", "os", "firmware", "secure_boot", "tpm"])
-    .args(["metadata_tokens", "metadata_hops", "on_shutdown", "on_host_failure", "restore_delay"])
+    .args(["metadata_tokens", "metadata_hops", "on_shutdown", "on_host_failure", "restore_delay", "start_priority"])
     .args(["sleep_after", "sleep_cpu", "wake_ports", "wake_from", "wake_hours"]))]
 #[command(after_help = "Examples:
   cloudctl update db --protect
@@ -140,6 +140,7 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         behavior,
         on_host_failure: args.host_failure.policy().unwrap_or_default().into(),
         restore_delay_seconds: args.host_failure.delay_seconds(),
+        start_priority: args.host_failure.start_priority,
         ..UpdateInstanceRequest::default()
     };
     send(app, request, |updated| lines(updated.details())).await

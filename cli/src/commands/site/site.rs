@@ -14,7 +14,7 @@ use crate::files;
 pub enum Site {
     /// Show the settings, the certificate and their problems.
     Show,
-    /// Change the service's name, logo, address or certificate.
+    /// Change the service's name, logo, address, certificate or heartbeat.
     #[command(arg_required_else_help = true)]
     #[command(after_help = "Example: cloudctl site set --url cloud.example.com --acme letsencrypt")]
     Set {
@@ -42,6 +42,10 @@ pub enum Site {
         /// A file with that binding's HMAC key; `-` reads standard input.
         #[arg(long, value_name = "FILE", requires = "acme_key_id")]
         acme_hmac_file: Option<PathBuf>,
+        /// A URL that the leader calls every minute, so that a heartbeat service can tell you when the
+        /// cluster has no leader; '' turns it off.
+        #[arg(long, value_name = "URL")]
+        heartbeat: Option<String>,
     },
     /// Replace the mail server.
     #[command(after_help = "Example: cloudctl site mail mail.example.com --from cloud@example.com")]
@@ -109,6 +113,7 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             acme,
             acme_key_id,
             acme_hmac_file,
+            heartbeat,
         } => {
             request.acme_key_id = acme_key_id.unwrap_or_default();
             request.acme_hmac_key = read_secret(acme_hmac_file)?;
@@ -118,6 +123,7 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             request.support = support;
             request.url = url;
             request.acme = acme;
+            request.heartbeat_url = heartbeat;
         }
         Site::Mail {
             url,

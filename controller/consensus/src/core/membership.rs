@@ -347,6 +347,26 @@ mod test {
         settle(core)
     }
 
+    #[test]
+    fn only_the_reply_to_a_heartbeat_does_not_wait_for_the_disk() {
+        let mut core = leaving();
+        for (kind, replies_at_once) in [(MessageType::MsgAppend, 0), (MessageType::MsgHeartbeat, 1)]
+        {
+            let bytes = encoded(2, 2, kind, 1);
+            core.step(Input::Message { from: 2, bytes });
+            let output = core.drain();
+            let resting: usize = output
+                .persist
+                .iter()
+                .map(|persist| persist.messages.len())
+                .sum();
+            assert_eq!(
+                (output.messages.len(), resting),
+                (replies_at_once, 1 - replies_at_once)
+            );
+        }
+    }
+
     fn encoded(from: u64, term: u64, kind: MessageType, index: u64) -> bytes::Bytes {
         let mut message = Message::default();
         message.set_msg_type(kind);

@@ -43,6 +43,9 @@ async fn show(visit: Visit) -> Result<Page> {
             cards => cards?,
         };
     }
+    if visit.has(Role::Operator) {
+        page.cards.splice(..0, problems(&visit).await?);
+    }
     let used = project.used.unwrap_or_default();
     let page = match used.instances {
         0 => page
@@ -64,6 +67,15 @@ async fn show(visit: Visit) -> Result<Page> {
         .command(Command::new("status"))
         .watch(&["instance", "event"])
         .every(30))
+}
+
+/// Returns a card with the cluster's problems, if it has any.
+async fn problems(visit: &Visit) -> Result<Option<Card>> {
+    let problems = nube_report::survey::problems(&visit.client).await?;
+    let card = Card::new("Problems")
+        .button(Button::new("All checks", "/health"))
+        .with(Table::from_views("Problems", &problems));
+    Ok((!problems.is_empty()).then_some(card))
 }
 
 /// Returns the owner's checklist until it is done, and what customers owe.

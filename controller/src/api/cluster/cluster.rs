@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use nube_consensus::Role;
 use nube_proto::rpc::DRY_RUN_ID;
 use nube_proto::v1;
 use nube_proto::v1::cluster_service_server::ClusterService;
@@ -11,9 +10,7 @@ use nube_state::cluster::join_token::CreateJoinToken;
 use nube_state::cluster::member::RemoveMember;
 use nube_state::cluster::trust::Ceiling;
 use nube_state::cluster::{clock, member};
-use nube_state::{
-    Accelerator, Command, InstanceState, Isolation, JoinRole, Member, Outcome, State, codec,
-};
+use nube_state::{Accelerator, Command, InstanceState, Isolation, JoinRole, Outcome, State, codec};
 use nube_types::Mib;
 use tonic::{Request, Response, Status};
 
@@ -21,10 +18,8 @@ use super::join::{redeem, token};
 use super::{adoption, cluster_backup};
 use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
-use crate::config::{self, Config};
 use crate::context::SharedContext;
 use crate::replica::propose::MEMBER_SILENT_MS;
-use crate::wire::convert::id_or_empty;
 use crate::wire::{Reply, field, status};
 
 /// How long a request waits for a removal or promotion to take effect.
@@ -32,56 +27,6 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Service {
     pub context: SharedContext,
-}
-
-/// The members table combined with each member's Raft status. While a new cluster's table is still
-/// empty, the members come from the configuration.
-fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec<v1::Member> {
-    let me = config.id;
-    if state.members.is_empty() {
-        let from_seed = |seed: &config::Member| Member {
-            id: seed.id,
-            address: seed.address.clone(),
-            agent_address: seed.agent_address.clone(),
-            name: None,
-            removed_at: None,
-            revision: 0,
-        };
-        let rows = config.members.iter().map(from_seed);
-        return rows.map(|row| convert(&row, raft, me)).collect();
-    }
-    // Removed members are listed until they have left the Raft configuration.
-    let is_listed = |row: &&Member| row.removed_at.is_none() || raft.is_member(row.id);
-    let rows = state.members.iter().filter(is_listed);
-    rows.map(|row| convert(row, raft, me)).collect()
-}
-
-fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
-    let member = raft.members.iter().find(|member| member.id == row.id);
-    let role = if raft.leader == Some(row.id) {
-        v1::MemberRole::Leader
-    } else if member.is_none_or(|member| !member.voter) {
-        v1::MemberRole::Learner
-    } else if row.id == me && raft.role == Role::Candidate {
-        v1::MemberRole::Candidate
-    } else {
-        v1::MemberRole::Follower
-    };
-    let last_contact_ms = member.and_then(|member| member.last_contact_ms);
-    v1::Member {
-        id: row.id,
-        address: row.address.clone(),
-        role: role.into(),
-        reachable: row.id == me
-            || raft.leader == Some(row.id)
-            || last_contact_ms.is_some_and(|ms| ms < MEMBER_SILENT_MS),
-        matched_index: member.and_then(|member| member.matched).unwrap_or_default(),
-        name: id_or_empty(row.name.as_ref()),
-        joining: row.removed_at.is_none() && member.is_none(),
-        leaving: row.removed_at.is_some(),
-        agent_address: row.agent_address.clone().unwrap_or_default(),
-        ..v1::Member::default()
-    }
 }
 
 fn is_voter(raft: &nube_consensus::Status, id: u64) -> bool {
@@ -286,7 +231,11 @@ impl ClusterService for Service {
                 Self::why_not_promoted(&raft, id),
             ));
         }
-        Ok(Response::new(convert(row, &raft, self.context.config.id)))
+        Ok(Response::new(crate::context::members::convert(
+            row,
+            &raft,
+            self.context.config.id,
+        )))
     }
 
     async fn remove_member(
@@ -310,6 +259,21 @@ impl ClusterService for Service {
             self.wait_for_raft(|raft| !raft.is_member(id)).await;
         }
         Ok(Response::new(v1::RemoveMemberResponse {}))
+    }
+
+    async fn set_member_address(
+        &self,
+        request: Request<v1::SetMemberAddressRequest>,
+    ) -> Reply<v1::SetMemberAddressResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let agent_address = field::line("agent_address", &change.agent_address)?;
+        let command = Command::SetMemberAddress(member::NewMember {
+            id: change.member_id,
+            address: field::line("address", &change.address)?,
+            agent_address: Some(agent_address).filter(|address| !address.is_empty()),
+        });
+        mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
+        Ok(Response::new(v1::SetMemberAddressResponse {}))
     }
 
     async fn backup_cluster(
@@ -336,19 +300,10 @@ impl ClusterService for Service {
                 .count();
             u32::try_from(count).unwrap_or(u32::MAX)
         };
-        let members = members(&state, &raft, &self.context.config);
-        let with_version = |member: v1::Member| {
-            let reported = self.context.versions.reported_by(member.id);
-            v1::Member {
-                version: reported.version,
-                cluster_version_max: reported.cluster_version_max,
-                ..member
-            }
-        };
         let nodes_ready = state.hosts().filter(|node| node.reachable).count();
         Ok(Response::new(v1::Cluster {
             id: self.context.config.cluster_id.clone(),
-            members: members.into_iter().map(with_version).collect(),
+            members: self.context.members(&state),
             cluster_version: nube_state::cluster::version::current(&state),
             leader_id: raft.leader.unwrap_or_default(),
             term: raft.term,

@@ -96,23 +96,9 @@ impl OperationService for Service {
                 is_cold: change.cold,
             }))
         };
-        let Done {
-            state, revision, ..
-        } = mutate(&self.context, &change, &permit, evacuate).await?;
-        let node = resolve::node(&state, &change.node)?.facts.id;
-        // A move that has already failed is listed too.
-        let operations = state
-            .operations
-            .iter()
-            .filter(|operation| operation.is_running() || operation.revision >= revision);
-        let leaving = operations.filter(|operation| {
-            operation
-                .as_move()
-                .is_some_and(|migration| migration.from == node)
-        });
-        let operations = leaving
-            .map(|operation| storage::operation(&state, operation, true))
-            .collect();
+        let done = mutate(&self.context, &change, &permit, evacuate).await?;
+        let node = resolve::node(&done.state, &change.node)?.facts.id;
+        let operations = super::maintenance::moves(&done, |work| work.from == node);
         Ok(Response::new(v1::EvacuateNodeResponse { operations }))
     }
 

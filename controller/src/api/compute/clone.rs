@@ -122,6 +122,13 @@ fn request(
     })
 }
 
+/// Leaves out the labels that describe the source for the EC2 endpoint, such as its reservation.
+fn inherited_labels(labels: &nube_types::Labels) -> nube_types::Labels {
+    let mut labels = labels.clone();
+    labels.retain(|key, _| !key.starts_with(nube_types::label::AWS_PREFIX));
+    labels
+}
+
 /// What a clone takes over as it is. Each field is named, so that a new one needs a decision here.
 fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
     let Instance {
@@ -130,6 +137,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         labels,
         on_host_failure,
         failover,
+        start_priority,
         needs,
         security_groups,
         hardware,
@@ -180,17 +188,16 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         runs: _,
         host_owes_cleanup: _,
         restored: _,
+        held_since: _,
         revision: _,
     } = source;
-    // These describe the source for the EC2 endpoint, such as its reservation.
-    let mut labels = labels.clone();
-    labels.retain(|key, _| !key.starts_with(nube_types::label::AWS_PREFIX));
     v1::LaunchInstancesRequest {
         instance_type: instance_type.clone(),
         network: network.to_string(),
-        labels,
+        labels: inherited_labels(labels),
         on_host_failure: convert::host_failure(*on_host_failure).into(),
         restore_delay_seconds: failover.map_or(0, |failover| failover.delay_s),
+        start_priority: start_priority.unwrap_or_default(),
         security_groups: security_groups.iter().map(ToString::to_string).collect(),
         hardware: hardware.map(Into::into),
         behavior: convert::inherited_behavior(*behavior),

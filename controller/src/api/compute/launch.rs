@@ -250,6 +250,7 @@ fn options(
                 .is_empty(),
         devices: None,
         restore_delay_s: Some(request.restore_delay_seconds).filter(|seconds| *seconds != 0),
+        start_priority: Some(request.start_priority).filter(|priority| *priority != 0),
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
 }

@@ -61,6 +61,7 @@ fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ),
         ("on_host_failure", is_leased),
         ("restore_delay_seconds", template.restore_delay_seconds != 0),
+        ("start_priority", template.start_priority != 0),
         ("one_zone", template.one_zone),
     ];
     match fields.into_iter().find(|(_, is_set)| *is_set) {

@@ -110,6 +110,7 @@ pub fn command(
         force: request.force,
         on_host_failure: field::host_failure(request.on_host_failure)?,
         restore_delay_s: Some(request.restore_delay_seconds).filter(|seconds| *seconds != 0),
+        start_priority: request.start_priority,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     }))
 }

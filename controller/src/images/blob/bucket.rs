@@ -1,14 +1,12 @@
 //! Stores the image blobs of all controllers in an S3-compatible bucket.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use nube_os::s3::Credentials;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
-use serde::Deserialize;
 
 use crate::config::Bucket;
 
@@ -23,42 +21,6 @@ const PART_MAX: Duration = Duration::from_secs(600);
 const AWAY_MAX: Duration = Duration::from_secs(30);
 /// Maximum backoff between upload attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// Does not implement `Debug`, so it cannot be logged.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Credentials {
-    access_key_id: String,
-    secret_access_key: String,
-}
-
-impl Credentials {
-    fn load(file: Option<&Path>) -> anyhow::Result<Self> {
-        let Some(file) = file else {
-            let from_environment = |name| {
-                std::env::var(name).with_context(|| {
-                    format!("image_bucket: it names no `credentials`, and {name} is not set")
-                })
-            };
-            return Ok(Self {
-                access_key_id: from_environment("AWS_ACCESS_KEY_ID")?,
-                secret_access_key: from_environment("AWS_SECRET_ACCESS_KEY")?,
-            });
-        };
-        let name = file.display();
-        let text = std::fs::read(file).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
-        let text = text.with_context(|| format!("reading {name}"))?;
-        let mode = std::fs::metadata(file)?.mode();
-        ensure!(
-            mode & 0o077 == 0,
-            "{name}: others may read it; chmod 600 it"
-        );
-        // The parser's own error would show the line with the secret.
-        toml::from_str(&text).ok().with_context(|| {
-            format!("{name}: `access_key_id = \"…\"` and `secret_access_key = \"…\"` are needed")
-        })
-    }
-}
 
 /// An HTTP client that uses the `ring` provider and the system's trust roots.
 #[derive(Debug)]
@@ -99,12 +61,19 @@ impl Bucket {
     /// Loads the credentials and returns one client for reads and one for uploads. Sends no
     /// request.
     pub(super) fn open(&self) -> anyhow::Result<(AmazonS3, AmazonS3)> {
+        let credentials = Credentials::load(self.credentials.as_deref());
+        credentials
+            .and_then(|credentials| self.open_with(credentials))
+            .context("image_bucket")
+    }
+
+    /// Like [`Self::open`], with these credentials.
+    pub fn open_with(&self, credentials: Credentials) -> anyhow::Result<(AmazonS3, AmazonS3)> {
         let is_plain = self.endpoint.starts_with("http://");
         ensure!(
             is_plain || self.endpoint.starts_with("https://"),
-            "image_bucket: `endpoint` is `https://HOST[:PORT]`"
+            "`endpoint` is `https://HOST[:PORT]`"
         );
-        let credentials = Credentials::load(self.credentials.as_deref())?;
         let store = AmazonS3Builder::new()
             .with_endpoint(&self.endpoint)
             .with_allow_http(is_plain)
@@ -117,14 +86,15 @@ impl Bucket {
         let with_timeout =
             |read_timeout| store.clone().with_http_connector(Client { read_timeout });
         let uploads = with_timeout(PART_MAX).with_retry(upload_retries()).build();
-        let store = with_timeout(SILENCE).build().context("image_bucket")?;
-        Ok((store, uploads.context("image_bucket")?))
+        let store = with_timeout(SILENCE).build()?;
+        Ok((store, uploads?))
     }
 }
 
 #[cfg(test)]
 mod test {
     use std::os::unix::fs::OpenOptionsExt;
+    use std::path::Path;
 
     use bytes::Bytes;
     use futures::TryStreamExt;

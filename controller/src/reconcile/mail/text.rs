@@ -8,6 +8,7 @@ use nube_proto::v1::InvoiceKind;
 use nube_state::State;
 use nube_state::billing::account;
 use nube_state::billing::budget::Action;
+use nube_state::cluster::problem::Bulletin;
 use nube_state::identity::invitation;
 use nube_state::identity::principal;
 use nube_state::site::mail::{LowFunds, Mail, Topic};
@@ -15,6 +16,7 @@ use nube_state::site::site;
 use nube_state::site::webhook::Notice;
 use nube_types::{Nanos, PrincipalId, ProjectId};
 
+use super::bulletin;
 use crate::auth::token::Token;
 use crate::context::Context;
 use crate::wire::convert;
@@ -59,6 +61,7 @@ pub async fn write(
         Topic::Reset(id) => writer.reset(*id),
         Topic::Notice(Notice::Invoice(number)) => writer.invoice(*number, false).await?,
         Topic::Reminder(number) => writer.invoice(*number, true).await?,
+        Topic::Notice(Notice::Problems(bulletin)) => writer.problems(bulletin),
         Topic::Notice(notice) => Some(writer.limit(notice)),
         Topic::LowFunds(funds) => Some(writer.low_funds(*funds)),
         Topic::Suspension(Some(reason)) => Some(writer.notice(
@@ -146,6 +149,30 @@ impl Writer<'_> {
             body,
             pdf: None,
         }
+    }
+
+    /// Returns `None` for a project without an address, which the operator could do nothing about.
+    fn problems(&self, bulletin: &Bulletin) -> Option<Letter> {
+        let body = bulletin::body(bulletin);
+        if self.project.is_some() {
+            let letter = self.notice(bulletin::subject(&self.name, bulletin), body, "/instances");
+            return Some(letter).filter(|letter| !letter.to.is_empty());
+        }
+        let site = site::current(self.state);
+        let mut to = self.admins();
+        if to.is_empty() {
+            // An operator who only uses the certificate has no address but these.
+            let sender = site.mail.as_ref().map(|server| server.from.clone());
+            to.extend(nube_types::email::parse(&site.support).ok().or(sender));
+        }
+        Some(Letter {
+            to,
+            subject: bulletin::subject(site.title(), bulletin),
+            body: format!(
+                "{body}\n\n`cloudctl status` lists the problems that the cluster has now."
+            ),
+            pdf: None,
+        })
     }
 
     fn invitation(&self, id: u64) -> Option<Letter> {

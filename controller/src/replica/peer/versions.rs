@@ -1,10 +1,13 @@
-//! Polls the versions of the other controllers, for the cluster version and `cloudctl status`.
+//! Polls the versions and the free space of the other controllers, for the cluster version,
+//! `cloudctl status` and the problems.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nube_consensus::Handle;
+use nube_os::space::Space;
 use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{GetVersionRequest, GetVersionResponse};
 use nube_state::Outcome;
@@ -25,11 +28,16 @@ const FIRST_RELEASES: &str = "0.1.0";
 #[derive(Debug, Default)]
 pub struct Versions(Mutex<BTreeMap<u64, GetVersionResponse>>);
 
-/// The version of this binary.
-pub fn own() -> GetVersionResponse {
+/// The version of this binary, and the space in its data directory.
+pub fn own(data_dir: &Path) -> GetVersionResponse {
+    // A directory that cannot be read stops the log, and then this process.
+    let space = rustix::fs::statvfs(data_dir).ok();
+    let space = space.map(|disk| Space::from_blocks(disk.f_bavail, disk.f_blocks, disk.f_frsize));
     GetVersionResponse {
         version: nube_os::version::text().to_owned(),
         cluster_version_max: version::MAX,
+        disk_mib: space.map_or(0, |space| space.size_mib),
+        free_disk_mib: space.map_or(0, |space| space.free_mib),
     }
 }
 
@@ -49,10 +57,16 @@ impl Versions {
     }
 
     /// Keeps asking every member.
-    pub async fn follow(&self, views: &Views, raft: &Handle<Outcome>, peers: &Peers) {
+    pub async fn follow(
+        &self,
+        views: &Views,
+        raft: &Handle<Outcome>,
+        peers: &Peers,
+        data_dir: &Path,
+    ) {
         let ask = |id| async move {
             match id == raft.status().id {
-                true => Some((id, own())),
+                true => Some((id, own(data_dir))),
                 false => Some((id, request_version(peers.channel(id)?).await?)),
             }
         };
@@ -86,7 +100,7 @@ async fn request_version(channel: Channel) -> Option<GetVersionResponse> {
         Ok(answer) => Some(answer.into_inner()),
         Err(status) if status.code() == Code::Unimplemented => Some(GetVersionResponse {
             version: FIRST_RELEASES.to_owned(),
-            cluster_version_max: 0,
+            ..GetVersionResponse::default()
         }),
         Err(status) => {
             tracing::debug!("a peer's version was not read: {status}");

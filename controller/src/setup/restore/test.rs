@@ -12,6 +12,7 @@ use nube_types::{
 
 use super::*;
 use crate::auth::identity;
+use crate::setup::backup;
 
 const OLD: [u8; 16] = [0xaa; 16];
 
@@ -96,6 +97,7 @@ impl Place {
     fn args(&self, replace: bool) -> Args {
         Args {
             backup: self.path("cluster.backup"),
+            target: source::TargetArgs::default(),
             cluster_secret: self.path("secret"),
             replace,
             settings: None,

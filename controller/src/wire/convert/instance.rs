@@ -129,6 +129,10 @@ fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
     message.started_at_ms = instance.started_at.unwrap_or(instance.created_at).0;
     message.expires_at_ms = instance.expires_at.map_or(0, |at| at.0);
     message.sleep = instance.sleep.as_deref().map(sleep);
+    message.start_priority = instance.start_priority.unwrap_or_default();
+    if instance.held_since.is_some() {
+        message.reason = "it waits for the instances with a higher start priority".to_owned();
+    }
     message.restore_delay_seconds = instance.failover.map_or(0, |failover| failover.delay_s);
     if let Some(restored) = instance.restored {
         message.restored_backup_id = restored.backup.to_string();

@@ -74,6 +74,8 @@ pub fn site(state: &State) -> v1::Site {
         profile: Some(profile(state, false)),
         url: site.url.clone(),
         acme: site.acme.clone(),
+        heartbeat_host: id_or_empty(site.heartbeat.as_ref().map(|(_, url)| &url.host)),
+        heartbeat_paused: site::is_heartbeat_paused(state),
         certificate_expires_at_ms: validity(state).map_or(0, |[_, last]| last.saturating_mul(1000)),
         certificate_problem: id_or_empty(
             site::certificate(state).map(|certificate| &certificate.problem),
@@ -101,6 +103,7 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
     let topic = match &mail.topic {
         Topic::Notice(Notice::Invoice(number)) => format!("invoice {number}"),
         Topic::Reminder(number) => format!("reminder of {number}"),
+        Topic::Notice(Notice::Problems(_)) => "problems".to_owned(),
         Topic::Notice(_) => "spending limit".to_owned(),
         Topic::LowFunds(_) => "low funds".to_owned(),
         Topic::Invitation(_) => "invitation".to_owned(),

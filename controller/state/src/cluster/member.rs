@@ -56,7 +56,7 @@ pub struct RegisterMembers {
     pub members: Vec<NewMember>,
 }
 
-/// An initial member, from the configuration file.
+/// A member's addresses: an initial member's from the configuration file, or new ones.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewMember {
     #[n(0)]
@@ -178,6 +178,29 @@ impl NewMember {
     }
 }
 
+pub(crate) fn set_address(state: &mut State, new: &NewMember) -> Result<Outcome, Refusal> {
+    check_address(&new.address)?;
+    check_address(new.for_agents())?;
+    let member = present(state).find(|member| member.id == new.id);
+    let member = member.ok_or_else(|| Refusal::not_found(Kind::Member, new.id))?;
+    let has_it = |other: &&Member| other.id != new.id && other.address == new.address;
+    if let Some(other) = present(state).find(has_it) {
+        let rule = format!("member {} has {} already", other.id, new.address);
+        return Err(Refusal::invalid("address", rule));
+    }
+    let member = Member {
+        address: new.address.clone(),
+        agent_address: new
+            .agent_address
+            .clone()
+            .filter(|address| *address != new.address),
+        revision: state.index,
+        ..member.clone()
+    };
+    state.members.put(member);
+    Ok(Outcome::Done)
+}
+
 pub(crate) fn remove(state: &mut State, command: &RemoveMember) -> Result<Outcome, Refusal> {
     let id = command.id;
     let member = state
@@ -255,4 +278,8 @@ pub(crate) fn note_remove(state: &State, command: &RemoveMember) -> Note {
         .and_then(|member| member.name.as_ref());
     let name = name.map(ToString::to_string).unwrap_or_default();
     Note::new("member.remove", Kind::Member, command.id, name)
+}
+
+pub(crate) fn note_address(_: &State, new: &NewMember) -> Note {
+    Note::new("member.address", Kind::Member, new.id, "").detail(&new.address)
 }

@@ -137,6 +137,11 @@ pub struct Node {
     /// It may have displaced disks, and gets no new work until the leader has looked.
     #[cbor(n(14), skip_if = "std::ops::Not::not")]
     pub awaits_inspection: bool,
+    /// Why it gets no new work, as its agent has reported to the leader.
+    #[n(15)]
+    pub impairment: Option<String>,
+    #[n(16)]
+    pub maintenance: Option<Box<super::maintenance::Maintenance>>,
 }
 
 impl Record for Node {
@@ -236,6 +241,8 @@ impl Node {
             overcommit: None,
             freed_memory: None,
             awaits_inspection: false,
+            impairment: None,
+            maintenance: None,
         }
     }
 
@@ -283,6 +290,9 @@ impl Node {
         }
         if self.awaits_inspection {
             return Some("it is being searched for displaced disks".to_owned());
+        }
+        if self.impairment.is_some() {
+            return Some("it has a problem".to_owned());
         }
         if used.evictions > 0 {
             let count = used.evictions;
@@ -443,6 +453,8 @@ pub(crate) fn set_drained(
     let exists = state.nodes.update(&node, |node| {
         if node.drained != drained {
             node.drained = drained;
+            // An operator who opens the host by hand does not want its residents back.
+            node.maintenance.take_if(|_| !drained);
             node.revision = index;
         }
     });

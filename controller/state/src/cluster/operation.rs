@@ -257,8 +257,10 @@ pub(crate) fn end(state: &mut State, mut operation: Operation, status: Status, p
     state
         .notes
         .push(note.in_project(operation.project).detail(problem));
+    crate::cluster::maintenance::report_restart(state, &operation);
     if status == Status::Succeeded {
         operation.done_bytes = operation.total_bytes;
+        restore::report_recovery(state, &operation);
     }
     operation.status = status;
     operation.problem = bounded(problem);

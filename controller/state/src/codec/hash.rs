@@ -5,17 +5,18 @@ use nube_types::TimestampMs;
 use super::{Meta, versioned};
 use crate::cluster::join_token::JoinToken;
 use crate::cluster::member::Member;
+use crate::cluster::problem::Problem;
 use crate::state::State;
 use crate::table::Listed;
 
 /// Tables that belong to the cluster's identity. They differ in a restored cluster.
-const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
+const OF_ONE_CLUSTER: [u8; 3] = [JoinToken::TABLE, Member::TABLE, Problem::TABLE];
 
 /// Returns the hash of the state's content, equal on every replica at a given index.
 ///
 /// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
-/// version, what a restore sets, members and join tokens, so that a restored cluster has the hash
-/// of its backup.
+/// version, what a restore sets, members, join tokens and problems, so that a restored cluster has
+/// the hash of its backup.
 pub fn state_hash(state: &State) -> [u8; 32] {
     let mut meta = Meta::from_state(state);
     meta.index = 0;
@@ -60,7 +61,11 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     {
         hasher.update(&[1]);
     }
-    for lanes in [state.members.digest(), state.join_tokens.digest()] {
+    let problems = (!state.problems.is_empty()).then(|| state.problems.digest());
+    for lanes in [state.members.digest(), state.join_tokens.digest()]
+        .into_iter()
+        .chain(problems)
+    {
         for lane in lanes {
             hasher.update(&lane.to_be_bytes());
         }

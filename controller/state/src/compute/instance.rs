@@ -25,6 +25,7 @@ pub mod power;
 pub mod rebuild;
 pub mod resize;
 pub mod sleep;
+pub mod start_order;
 mod state;
 mod store;
 pub mod update;
@@ -215,6 +216,12 @@ pub struct Instance {
     pub failover: Option<crate::storage::restore::recovery::Failover>,
     #[n(50)]
     pub restored: Option<crate::storage::restore::Restored>,
+    /// The default, 0, is stored as `None`. See [`start_order`].
+    #[n(51)]
+    pub start_priority: Option<u32>,
+    /// Since then, its start has waited for instances with a higher priority.
+    #[n(52)]
+    pub held_since: Option<TimestampMs>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);

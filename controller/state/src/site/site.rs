@@ -35,6 +35,18 @@ pub struct Site {
     pub logo: Option<(u64, ByteVec)>,
     #[n(7)]
     pub acme_binding: Option<AcmeBinding>,
+    /// The log index at which the heartbeat URL was set, and the URL.
+    #[n(8)]
+    pub heartbeat: Option<(u64, HeartbeatUrl)>,
+}
+
+/// The URL is sealed, because its path lets anyone report that the cluster is alive.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct HeartbeatUrl {
+    #[n(0)]
+    pub host: String,
+    #[n(1)]
+    pub sealed: ByteVec,
 }
 
 /// The credentials with which some authorities tie an ACME account to their customer.
@@ -97,6 +109,8 @@ pub enum Setting {
     /// In a command, the binding follows the directory that it belongs to.
     #[n(7)]
     AcmeBinding(#[n(0)] AcmeBinding),
+    #[n(8)]
+    Heartbeat(#[n(0)] Option<HeartbeatUrl>),
 }
 
 /// What the leader has done with the site's ACME directory, for the site's URL.
@@ -190,8 +204,16 @@ pub fn current(state: &State) -> &Site {
         provider: None,
         logo: None,
         acme_binding: None,
+        heartbeat: None,
     };
     state.site.get(&0).unwrap_or(&DEFAULTS)
+}
+
+/// Returns whether the heartbeat URL has come from a backup. A trial restore that called it would
+/// hide an outage of the real cluster.
+pub fn is_heartbeat_paused(state: &State) -> bool {
+    let heartbeat = current(state).heartbeat.as_ref();
+    heartbeat.is_some_and(|(set_at, _)| state.was_restored_since(*set_at))
 }
 
 pub fn certificate(state: &State) -> Option<&Certificate> {
@@ -216,6 +238,7 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
             Setting::AcmeBinding(binding) => site.acme_binding = Some(binding),
             Setting::Mail(server) => site.mail = server,
             Setting::Provider(provider) => site.provider = provider,
+            Setting::Heartbeat(url) => site.heartbeat = url.map(|url| (state.index, url)),
             Setting::Logo(logo) => site.logo = (!logo.is_empty()).then_some((state.index, logo)),
         }
     }
@@ -302,6 +325,7 @@ pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
         Setting::Mail(_) => "mail",
         Setting::Provider(_) => "provider",
         Setting::Logo(_) => "logo",
+        Setting::Heartbeat(_) => "heartbeat",
     });
     Note::new("site.update", Kind::Site, "", current(state).title())
         .detail(Vec::from_iter(names).join(", "))

@@ -28,6 +28,8 @@ pub type WebhookKey = (Option<ProjectId>, WebhookId);
 /// The webhook, the project that the message is about, and the log index and position of its cause.
 pub type DeliveryKey = (WebhookKey, (ProjectId, (u64, u32)));
 
+/// The project in the key of a message about the cluster. No project has this id.
+pub const WHOLE_CLUSTER: ProjectId = ProjectId(0);
 const FIRST: (ProjectId, (u64, u32)) = (ProjectId(0), (0, 0));
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -76,6 +78,8 @@ pub enum Notice {
     Invoice(#[n(0)] InvoiceNumber),
     #[n(3)]
     Test,
+    #[n(4)]
+    Problems(#[n(0)] crate::cluster::problem::Bulletin),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -156,9 +160,21 @@ pub fn due(state: &State) -> Vec<&Delivery> {
 /// Records an event, and queues its message for each webhook of the project and of the cluster.
 pub(crate) fn announce(state: &mut State, project: ProjectId, note: Note, notice: &Notice) {
     state.notes.push(note);
-    let webhooks = of_owner(state, Some(project)).chain(of_owner(state, None));
+    queue_for_all(state, Some(project), notice);
+}
+
+/// Queues a message about a project for its webhooks and the cluster's. A message about the cluster
+/// goes to the cluster's alone.
+pub(crate) fn queue_for_all(state: &mut State, project: Option<ProjectId>, notice: &Notice) {
+    let of_project = project.into_iter().flat_map(|id| of_owner(state, Some(id)));
+    let webhooks = of_project.chain(of_owner(state, None));
     for webhook in webhooks.map(Webhook::key).collect::<Vec<_>>() {
-        queue(state, webhook, project, notice.clone());
+        queue(
+            state,
+            webhook,
+            project.unwrap_or(WHOLE_CLUSTER),
+            notice.clone(),
+        );
     }
 }
 

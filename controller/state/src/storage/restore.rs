@@ -325,6 +325,20 @@ pub(crate) fn result(
     }
 }
 
+/// Tells the project if an operation that has just succeeded has recovered its instance.
+pub(crate) fn report_recovery(state: &mut State, operation: &Operation) {
+    let Some(job) = operation.as_restore().filter(|job| job.is_recovery) else {
+        return;
+    };
+    let source = match job.backup.and_then(|id| state.backups.get(&id)) {
+        Some(backup) => format!("its backup of {}", nube_billing::rfc3339(backup.created_at)),
+        None => "its image, or with the disks that it still had".to_owned(),
+    };
+    let name = format!("restore of {}", operation.name);
+    let cause = format!("its host was lost, so it was restored on another from {source}");
+    crate::cluster::problem::record_incident(state, operation.project, name, cause);
+}
+
 pub(crate) fn note_start(state: &State, command: &StartRestore) -> Note {
     let source = command.backup.map_or("its newest backup", |id| {
         resource::name_of::<Backup>(state, &id)

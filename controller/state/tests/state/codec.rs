@@ -928,6 +928,17 @@ fn a_snapshot_with_restores_has_its_bytes() {
 }
 
 #[test]
+fn a_snapshot_with_problems_has_its_bytes() {
+    let state = crate::upkeep::maintained_state();
+    let bytes = codec::encode_snapshot(&state);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_upkeep.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
+#[test]
 fn a_snapshot_with_routes_has_its_bytes() {
     let state = routed_state();
     let bytes = codec::encode_snapshot(&state);

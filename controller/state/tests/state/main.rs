@@ -18,6 +18,7 @@ mod tenancy;
 mod tools;
 mod trust;
 mod upgrade;
+mod upkeep;
 mod uplink;
 mod upload;
 mod version;

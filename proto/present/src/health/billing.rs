@@ -26,8 +26,13 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
             "they cost nothing; add them to the output of `cloudctl price show`, and apply it",
         ),
     };
+    vec![prices, invoices(details)]
+}
+
+/// Checks that the open month can close, and that its invoices will be right.
+pub fn invoices(details: &BillingDetails) -> Check {
     let month = &details.open_month;
-    let invoices = match details.closing_blocked.as_str() {
+    match details.closing_blocked.as_str() {
         cause if details.awaits_number => {
             let todo = format!(
                 "look up the last number that you sent out; `cloudctl invoice next-number {}` \
@@ -54,8 +59,7 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
                  `cloudctl invoice close {month}` then invoices it, which cannot be undone"
             ),
         ),
-    };
-    vec![prices, invoices]
+    }
 }
 
 /// Returns warnings about buyers' details, and none if all are in order.

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nube_os::space::Space;
+use nube_proto::v1::Node;
 use nube_proto::v1::{Cluster, Member, MemberRole};
 
-use super::Check;
+use super::{Check, Verdict};
 use crate::text::{plural, time};
 
 const AREA: &str = "cell";
@@ -187,7 +189,7 @@ pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
     views.max_by_key(|view| (view.answered_by == view.leader_id, view.applied_index))
 }
 
-fn votes(member: &Member) -> bool {
+pub fn votes(member: &Member) -> bool {
     member.role() != MemberRole::Learner && !member.joining
 }
 
@@ -198,6 +200,13 @@ pub enum Standing {
     Up(Option<u64>),
     Silent,
     Unknown,
+}
+
+impl Standing {
+    /// Whether the member counts towards the failure tolerance.
+    pub fn is_good(self) -> bool {
+        matches!(self, Self::Up(lag) if lag <= Some(LAG_MAX))
+    }
 }
 
 /// Returns a member's state from its own reply or, without one, from what `view` knows about it.
@@ -229,8 +238,7 @@ pub fn known_margin(answers: &[Answer], view: &Cluster) -> Check {
         );
         return Check::ok(AREA, "quorum", found);
     }
-    let is_good =
-        |standing: &&Standing| matches!(standing, Standing::Up(lag) if *lag <= Some(LAG_MAX));
+    let is_good = |standing: &&Standing| standing.is_good();
     margin(standings.len(), standings.iter().filter(is_good).count())
 }
 
@@ -240,6 +248,61 @@ pub fn check_inside(answers: &[Answer]) -> Vec<Check> {
     checks.push(leader(answers));
     checks.extend(best_view(answers).map(|view| known_margin(answers, view)));
     checks.extend(best_view(answers).and_then(cluster_time));
+    checks
+}
+
+/// Returns whether a controller shares a machine with a host, going by its name or its address.
+pub fn runs_on(member: &Member, node: &Node) -> bool {
+    let has_address = |address: &str| {
+        let host = address.rsplit_once(':').map(|(host, _)| host);
+        host.is_some_and(|host| host == node.overlay_address || host == node.name)
+    };
+    member.name == node.name || has_address(&member.address) || has_address(&member.agent_address)
+}
+
+/// Returns the problems of the controllers in the leader's view. A controller may be down while it
+/// is on one of the hosts `excused`.
+pub fn problems(view: &Cluster, excused: &[&Node]) -> Vec<Check> {
+    let mut checks = Vec::from_iter(cluster_time(view));
+    let voters = view.members.iter().filter(|member| votes(member));
+    let answering = voters.clone().filter(|voter| voter.reachable).count();
+    let tolerance = margin(voters.count(), answering).found;
+    for member in view.members.iter().filter(|member| !member.leaving) {
+        let name = format!("controller {}", member.id);
+        let space = Space {
+            free_mib: member.free_disk_mib,
+            size_mib: member.disk_mib,
+        };
+        if let Some(found) = space.shortage() {
+            let todo = format!(
+                "free space on {}: a full disk stops its log",
+                member.address
+            );
+            let verdict = if space.is_full() {
+                Verdict::Fail
+            } else {
+                Verdict::Warn
+            };
+            checks.push(Check::new(
+                AREA,
+                format!("{name}: disk space"),
+                verdict,
+                found,
+                todo,
+            ));
+        }
+        if !member.reachable && !excused.iter().any(|node| runs_on(member, node)) {
+            let found = format!("down: {} does not answer; {tolerance}", member.address);
+            let todo = "start it, or replace it when its disk is lost; if it has moved, run \
+                        `cloudctl cluster set-address`";
+            let verdict = if votes(member) {
+                Verdict::Fail
+            } else {
+                Verdict::Warn
+            };
+            checks.push(Check::new(AREA, name, verdict, found, todo));
+        }
+    }
     checks
 }
 

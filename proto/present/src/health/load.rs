@@ -1,17 +1,15 @@
 //! Health checks of nodes and instances. Performs no I/O.
 
 use nube_proto::v1::{
-    HostProblem, Instance, InstanceState, IsolationClassOffered, Node, NodeState,
+    DesiredState, HostProblem, Instance, InstanceState, IsolationClassOffered, Node, NodeState,
 };
-use nube_types::limits::{STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS, TICK_MS};
+use nube_types::limits::{MAINTENANCE_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS, TICK_MS};
 
-use super::Check;
+use super::{Check, Verdict, named};
 use crate::instance::is_paused;
-use crate::text::{age, enum_word, plural};
+use crate::text::{age, enum_word, plural, time};
 
 const AREA: &str = "load";
-/// Further names are only counted.
-const NAMED_MAX: usize = 5;
 /// Allocating more than this share of all memory gives a warning.
 const MEMORY_PERCENT_MAX: u64 = 90;
 
@@ -21,11 +19,14 @@ pub struct Load {
     pub now_ms: u64,
     pub nodes: Vec<Node>,
     pub instances: Vec<Instance>,
+    /// The names of projects by their ids.
+    pub projects: std::collections::BTreeMap<String, String>,
 }
 
 pub fn check(load: &Load) -> Vec<Check> {
     let mut checks = vec![reachable(load)];
-    checks.extend(problems(load));
+    checks.extend(load.nodes.iter().filter_map(|node| absence(load, node)));
+    checks.extend(host_problems(load));
     checks.extend(capacity(load));
     checks.extend(unknown(load));
     checks.push(isolation(load));
@@ -34,21 +35,64 @@ pub fn check(load: &Load) -> Vec<Check> {
     checks
 }
 
+/// Returns those of the checks that are problems. The others sum up, or describe a lasting choice
+/// such as emulation. It needs only the instances that are not plainly running or stopped.
+pub fn problems(load: &Load) -> Vec<Check> {
+    let mut checks = check(load);
+    let is_summary = |check: &Check| ["nodes", "isolation"].contains(&check.name.as_str());
+    checks.retain(|check| check.verdict != Verdict::Ok && !is_summary(check));
+    checks
+}
+
+/// Returns whether the host is in a maintenance during which it may be down.
+pub fn is_excused(node: &Node, now_ms: u64) -> bool {
+    node.maintenance_since_ms != 0
+        && now_ms.saturating_sub(node.maintenance_since_ms) < MAINTENANCE_MS
+}
+
+/// Returns the instances as `PROJECT/NAME`.
+fn servers<'a>(load: &Load, instances: impl Iterator<Item = &'a Instance>) -> String {
+    let with_project = |instance: &Instance| {
+        let project = load.projects.get(&instance.project_id);
+        format!(
+            "{}/{}",
+            project.unwrap_or(&instance.project_id),
+            instance.name
+        )
+    };
+    let mut names: Vec<String> = instances.map(with_project).collect();
+    names.sort();
+    named(names.iter().map(String::as_str))
+}
+
+/// Returns a check for a host that is down, or that was forgotten in its maintenance.
+fn absence(load: &Load, node: &Node) -> Option<Check> {
+    let host = &node.name;
+    let name = format!("host {host}");
+    // A host that has got a join token and never started has no agent to miss.
+    if is_excused(node, load.now_ms) || node.agent_version.is_empty() {
+        return None;
+    }
+    if node.state() == NodeState::Ready {
+        let found = format!("in maintenance since {}", time(node.maintenance_since_ms));
+        let todo = format!("`cloudctl node maintain {host} --done` brings its servers back");
+        return (node.maintenance_since_ms != 0).then(|| Check::warn(AREA, name, found, todo));
+    }
+    let found = format!("down: no heartbeat since {}", time(node.last_seen_at_ms));
+    let todo = format!(
+        "look at the host, its network and its agent; if it is lost, switch it off and run \
+         `cloudctl node recover {host}`"
+    );
+    let stranded = load.instances.iter().filter(|instance| {
+        instance.node_id == node.id && instance.desired_state() == DesiredState::Running
+    });
+    Some(Check::fail(AREA, name, found, todo).affecting(servers(load, stranded)))
+}
+
 /// Replaces [`check`] while there is no leader.
 pub fn unchecked() -> Check {
     let todo = "bring the controllers back first";
     Check::warn(AREA, "nodes, instances", "not checked: no leader", todo)
-}
-
-/// A few names and how many more.
-fn named<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    let names: Vec<&str> = names.collect();
-    let mut text = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>();
-    let rest = format!("{} more", names.len().saturating_sub(NAMED_MAX));
-    if names.len() > NAMED_MAX {
-        text.push(&rest);
-    }
-    text.join(", ")
 }
 
 /// Checks that all nodes are ready, and names those that are not.
@@ -83,7 +127,7 @@ fn reachable(load: &Load) -> Check {
     }
 }
 
-fn problems(load: &Load) -> impl Iterator<Item = Check> {
+fn host_problems(load: &Load) -> impl Iterator<Item = Check> {
     load.nodes.iter().flat_map(|node| {
         let name = |problem: &HostProblem| format!("{}: {}", node.name, problem.check);
         node.problems
@@ -95,23 +139,22 @@ fn problems(load: &Load) -> impl Iterator<Item = Check> {
 /// Checks for failed and paused instances. A failed one is only a warning, since its image may be
 /// at fault. A paused one means that its host has a problem.
 fn failed(load: &Load) -> Vec<Check> {
-    // Returns the names of the matching instances, and the first one's reason.
+    // Returns the matching instances' names alone and with their projects, and the first's reason.
     let list = |matches: fn(&Instance) -> bool| {
         let matching = load.instances.iter().filter(|instance| matches(instance));
         let reason = matching.clone().next()?.reason.clone();
-        Some((
-            named(matching.map(|instance| instance.name.as_str())),
-            reason,
-        ))
+        let names = named(matching.clone().map(|instance| instance.name.as_str()));
+        Some((names, servers(load, matching), reason))
     };
-    let failed =
-        list(|instance| instance.state() == InstanceState::Failed).map(|(names, reason)| {
+    let failed = list(|instance| instance.state() == InstanceState::Failed).map(
+        |(names, affected, reason)| {
             let todo = format!("{reason} (`cloudctl why NAME` has the rest)");
-            Check::warn(AREA, "failed instances", names, todo)
-        });
-    let paused = list(is_paused).map(|(names, _)| {
+            Check::warn(AREA, "failed instances", names, todo).affecting(affected)
+        },
+    );
+    let paused = list(is_paused).map(|(names, affected, _)| {
         let todo = "free disk space on their hosts; they resume by themselves";
-        Check::fail(AREA, "paused instances", names, todo)
+        Check::fail(AREA, "paused instances", names, todo).affecting(affected)
     });
     failed.into_iter().chain(paused).collect()
 }

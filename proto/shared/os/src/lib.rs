@@ -5,4 +5,6 @@ pub mod firewall;
 pub mod needs;
 pub mod problem;
 pub mod process;
+pub mod s3;
+pub mod space;
 pub mod version;

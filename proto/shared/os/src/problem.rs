@@ -22,6 +22,8 @@ pub enum Effect {
     Degraded,
     /// Guests start, but do not reach the internet.
     NoInternet,
+    /// Guests start, but may lack their network, or not reach the guests of other hosts.
+    NoNetwork,
     NoVms,
     NoContainers,
     NoGuests,

@@ -336,3 +336,25 @@ pub const SLEEP_AFTER_SECONDS_MAX: u32 = 30 * 86_400;
 pub const WAKE_SOURCES_MAX: usize = 64;
 /// Sleeps and wakes of one instance that the controllers have not confirmed. Then it stays awake.
 pub const SLEEP_ENTRIES_MAX: usize = 2_000;
+
+/// Problems that the leader keeps for the cluster, and for each project. More would not be read.
+pub const PROBLEMS_MAX: usize = 200;
+/// A problem is reported once it has lasted this long. A shorter time would report a restart.
+pub const PROBLEM_BEGINS_MS: u64 = 90 * 1000;
+/// The end of a problem is reported once it has stayed away this long.
+pub const PROBLEM_ENDS_MS: u64 = 60 * 1000;
+/// A problem that returns within this time must stay away as long before its end is reported again.
+/// So a flapping host causes three messages, and then none until it is stable.
+pub const PROBLEM_RELAPSE_MS: u64 = 3600 * 1000;
+/// For this long, it is no problem that a host in maintenance is down.
+pub const MAINTENANCE_MS: u64 = 2 * 3600 * 1000;
+
+/// The highest start priority of an instance. The default is 0.
+pub const START_PRIORITY_MAX: u32 = 100;
+/// An instance waits until those with a higher start priority have run for this long.
+pub const HEAD_START_MS: u64 = 30 * 1000;
+/// An instance waits for the others at most this long, which is half of the deadline of its start.
+pub const START_TURN_MS_MAX: u64 = 5 * 60 * 1000;
+
+/// The cluster backups that a schedule keeps. The leader reads the list of each after a backup.
+pub const CLUSTER_BACKUPS_MAX: u32 = 1_000;

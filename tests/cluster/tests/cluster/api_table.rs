@@ -35,9 +35,11 @@ BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsag
 BillingService: CheckStorage o, VerifyBill v
 BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
 BudgetService: SetCharge a, SetSuspended a
+ClusterBackupService: DeleteClusterBackupSchedule a, GetClusterBackupSchedule o
+ClusterBackupService: SetClusterBackupSchedule a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
 ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertificates a
-ClusterService: SetNodeCeiling a
+ClusterService: SetMemberAddress a, SetNodeCeiling a
 ClusterService: AdoptDisk a, ConfirmClock a, DiscardDisk a, ListDifferences o, TransferLeadership o
 EventService: ListEvents v
 ExposedPortService: ExposePort m, ListExposedPorts v, UnexposePort m
@@ -62,6 +64,7 @@ LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
 LoginService: AcceptLink *, BeginProviderLogin *, FinishProviderLogin *, GetLink *, LogIn *
 LoginService: LogInTerminal *, RequestReset *
 LoginService: ApproveTerminal s, ChangeLoginSettings s, GetLoginSettings s
+MaintenanceService: BeginMaintenance o, EndMaintenance o
 MetricsService: GetInstanceMetrics v, ListInstanceMetrics v
 NatGatewayService: CreateNatGateway m, DeleteNatGateway m, ListNatGateways v
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
@@ -77,6 +80,7 @@ PersonService: RemoveUser p, ResetCodes a
 PrefixListService: CreatePrefixList m, DeletePrefixList m, ListPrefixLists v, UpdatePrefixList m
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
+ProblemService: ListProblems o
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
 RestoreService: PreviewRecovery o, PreviewRestore v, RecoverNode a, RestoreInstance m

@@ -7,5 +7,7 @@ pub mod leader_kills;
 pub mod membership;
 pub mod partitions;
 pub mod renewal;
+pub mod scheduled_backup;
 pub mod shares;
+pub mod upkeep;
 pub mod watch;

@@ -3,4 +3,6 @@
 pub mod crash;
 pub mod killed;
 pub mod lost_host;
+pub mod maintenance;
+pub mod problems;
 pub mod restore;

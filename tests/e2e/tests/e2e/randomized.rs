@@ -31,7 +31,7 @@ type Action = fn(&mut World) -> Result<Played>;
 type Once = (&'static str, fn(&mut World) -> Result<()>);
 
 /// The actions of a history, each with its weight in the random choice.
-const ACTIONS: [(u32, Action); 39] = [
+const ACTIONS: [(u32, Action); 41] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -69,11 +69,13 @@ const ACTIONS: [(u32, Action); 39] = [
     (4, aws::launch_template),
     (3, aws::close_network),
     (8, hosts::relocate),
+    (2, hosts::maintain),
+    (1, hosts::back_up_cluster),
     (3, hosts::kill),
     (3, hosts::restore_cluster),
 ];
 /// Methods that chance may leave out, with the actions that lead to them.
-const RARE: [(&str, Action); 24] = [
+const RARE: [(&str, Action); 26] = [
     ("SleepInstance", guests::sleep),
     ("WakeInstance", guests::wake),
     ("ResizeInstance", guests::resize),
@@ -100,6 +102,11 @@ const RARE: [(&str, Action); 24] = [
     ("UpdateLaunchTemplate", aws::launch_template),
     ("SetAclEntry", aws::close_network),
     ("MoveInstance EvacuateNode", hosts::relocate),
+    ("BeginMaintenance EndMaintenance", hosts::maintain),
+    (
+        "SetClusterBackupSchedule DeleteClusterBackupSchedule",
+        hosts::back_up_cluster,
+    ),
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.

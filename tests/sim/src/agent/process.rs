@@ -460,6 +460,7 @@ mod test {
                 version: Version::default(),
                 desire: Desire::Stopped,
                 reboot_count: 0,
+                awaits_turn: false,
                 force: false,
             }),
         };

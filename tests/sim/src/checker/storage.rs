@@ -94,6 +94,8 @@ fn mark(entry: (&Command, &Outcome), marks: &mut Marks) {
             "a launch created a volume"
         }
         (Command::EvacuateNode(_), _) => "a host was evacuated",
+        (Command::EndMaintenance(..), _) => "a maintenance was ended",
+        (Command::ReleaseStarts(_), _) => "an instance waited for its turn to start",
         (Command::DeleteBackup(..), _) => "a backup was deleted",
         (Command::ExpireLease(_), _) => "a long lease expired",
         (Command::RecoverNode(_), _) => "a host was recovered",

@@ -66,6 +66,7 @@ pub fn draw(
             let displaced = volumes.find(|volume| volume.displaced.is_some());
             Command::DeleteVolume(project, displaced?.id)
         }
+        50..=54 => super::upkeep::draw(random, state, project)?,
         _ => return None,
     })
 }
@@ -84,6 +85,7 @@ fn delay_s(random: &mut StdRng) -> u32 {
 fn launch(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Option<Command> {
     let options = LaunchOptions {
         restore_delay_s: Some(delay_s(random)),
+        start_priority: random.random_bool(0.2).then_some(1),
         ..LaunchOptions::default()
     };
     let what = (project, fresh, 1);
@@ -192,5 +194,6 @@ fn change_policy(random: &mut StdRng, instance: &Instance) -> Command {
         sleep_policy: None,
         on_host_failure: Some(policy),
         restore_delay_s: (policy == HostFailurePolicy::Restore).then(|| delay_s(random)),
+        start_priority: None,
     })
 }

@@ -218,6 +218,7 @@ fn update(
         sleep_policy: None,
         on_host_failure: None,
         restore_delay_s: None,
+        start_priority: None,
     };
     match random.random_range(0..8) {
         // Clients forget an instance once they have tried to delete it, so let it expire.

@@ -9,6 +9,7 @@ use crate::process::eventually;
 
 pub const MORE_HOSTS: &str = "More hosts";
 pub const MORE_CONTROLLERS: &str = "More controllers";
+pub const LINE_START: &str = "echo nubejoin1.";
 
 /// Runs the first command of a section of the guide, and returns the line to paste.
 pub fn line(first: &Host, heading: &str) -> Result<String> {
@@ -16,7 +17,7 @@ pub fn line(first: &Host, heading: &str) -> Result<String> {
     let add = commands.lines().find(|line| line.contains(" add h2"));
     let output = first.run(add.with_context(|| format!("\"{heading}\" does not add h2"))?)?;
     let mut lines = output.lines().map(str::trim);
-    let line = lines.find(|line| line.starts_with("echo nubejoin1."));
+    let line = lines.find(|line| line.starts_with(LINE_START));
     Ok(line
         .with_context(|| format!("no join command in:\n{output}"))?
         .to_owned())

@@ -46,9 +46,25 @@ pub enum Cluster {
         #[arg(value_name = "MEMBER")]
         member: u64,
     },
+    /// Change the address at which the other controllers, agents and clients look for a controller.
+    ///
+    /// Also change `listen` in its controller.toml and restart it, before or after this command.
+    #[command(after_help = "Example: cloudctl cluster set-address 2 192.0.2.22:7101")]
+    SetAddress {
+        /// Member id, from `cloudctl cluster members`.
+        #[arg(value_name = "MEMBER")]
+        member: u64,
+        /// The new address.
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+        /// Another address for agents.
+        #[arg(long, value_name = "HOST:PORT")]
+        agent_address: Option<String>,
+    },
     /// Replace the operator certificate in use with a new one, valid for 397 days.
     ///
-    /// After it has expired, run `cloud-controller certify-operator` on a controller's host.
+    /// Any command does this by itself in the last third of that time. After the certificate has
+    /// expired, run `cloud-controller certify-operator` on a controller's host.
     RenewCertificate,
     /// Revoke all operator certificates and issue a new one to this client.
     ///
@@ -90,7 +106,9 @@ pub enum Cluster {
         confirm: crate::args::Confirm,
     },
     Backup(Backup),
+    BackupSchedule(super::backup_schedule::BackupSchedule),
     Restore(Restore),
+    Roll(crate::commands::cluster::roll::Roll),
 }
 
 // No doc comment: clap would show it instead of the subcommand's help.
@@ -108,8 +126,8 @@ pub struct Held {
 ///
 /// The backup contains the state, ledger and history at one log index, including every change
 /// acknowledged before it. It has a checksum and contains no private keys or plaintext user-data.
-/// Back up separately: the image files, and `cluster.secret` from any controller, which the guests'
-/// host keys depend on.
+/// Back up separately: `cluster.secret` from any controller, which the guests' host keys depend on.
+/// `cluster backup-schedule` also copies the files of images and disk backups.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl cluster backup /srv/backup/cluster-2026-11-23.nube
@@ -125,7 +143,7 @@ pub struct Backup {
     pub force: bool,
 }
 
-/// Create a new cluster on this host from a backup.
+/// Create a trial cluster on this host from a backup. With the package, use `cloudctl init --restore`.
 ///
 /// The cluster gets a new id, CA and certificates, so no component of the old cluster can connect
 /// to it. State, bill and node identities come from the backup; later changes are lost. Start the
@@ -138,7 +156,7 @@ pub struct Backup {
 When a majority of controllers is permanently lost, create the backup with
 `cloud-controller backup-offline` on a surviving one.")]
 pub struct Restore {
-    /// Backup file.
+    /// A backup file, or the target of a schedule: a directory or `s3://BUCKET[/PREFIX]`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
@@ -154,4 +172,7 @@ pub struct Restore {
 
     #[command(flatten)]
     pub sizes: Sizes,
+
+    #[command(flatten)]
+    pub choice: crate::commands::cluster::backup_source::Choice,
 }

@@ -1,15 +1,30 @@
-//! `cluster renew-certificate` and `cluster revoke-certificates`.
+//! `cluster renew-certificate` and `cluster revoke-certificates`, and the renewal before any command.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use nube_client::error::{Context, Error, Result};
+use nube_os::process::quietly;
 use nube_present::text::time;
 use nube_proto::v1::{RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest};
 use nube_tls::{Files, Identity, KeyRequest};
+use rustix::fs::Access;
 
-use crate::args::Confirm;
+use crate::args::{Confirm, Global};
 use crate::commands::App;
+use crate::commands::cluster::system::HOME;
+use crate::commands::cluster::up::layout::binary;
+use crate::config::Locations;
+use crate::output::now_ms;
+use crate::output::progress::warn;
+
+/// The command itself waits meanwhile, and a later one tries again.
+const RENEWAL_MAX: Duration = Duration::from_secs(3);
 
 pub async fn renew(app: &App) -> Result<()> {
-    let Some(expires_at_ms) = replace(app).await? else {
+    let Some(expires_at_ms) = replace(&app.global).await? else {
         let error = Error::usage("this context uses an access key, not a certificate");
         return Err(error.hint("`cloudctl access-key create` makes a new key"));
     };
@@ -25,7 +40,7 @@ pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
     let what = "the access of every other operator certificate";
     crate::confirm::ask(confirm, what, "revoke")?;
     // This client's certificate is replaced first, so that copies of the old one are revoked too.
-    let kept = match replace(app).await? {
+    let kept = match replace(&app.global).await? {
         Some(_) => " but this client's new one",
         None => "",
     };
@@ -41,27 +56,77 @@ pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
 
 /// Replaces the context's certificate and key, and returns the new expiry in Unix milliseconds.
 /// Returns `None` if the context has no certificate.
-async fn replace(app: &App) -> Result<Option<u64>> {
-    let profile = app.locations()?.read()?;
-    let (Some(certificate), Some(key)) = (profile.cert, profile.key) else {
+async fn replace(global: &Global) -> Result<Option<u64>> {
+    let Some(files) = files(global)? else {
         return Ok(None);
     };
-    let what = format!("`{}`", certificate.display());
-    let ca = profile.ca;
-    let identity = Identity::load(Files {
-        ca,
-        certificate,
-        key,
-    })
-    .context(&what)?;
+    let what = format!("`{}`", files.certificate.display());
+    let identity = Identity::load(files).context(&what)?;
     let key = KeyRequest::generate().context("generating a key")?;
     let request = RenewOperatorCertificateRequest {
         certificate_signing_request: key.der.into(),
     };
-    let client = app.client()?;
+    let client = crate::client::open(global)?;
     let answer = client.call("renew certificate", request).await?;
     identity
         .replace(&answer.certificate, &key.key_pem)
         .context(&what)?;
     Ok(Some(identity.life().expires_s * 1_000))
+}
+
+fn files(global: &Global) -> Result<Option<Files>> {
+    let profile = Locations::from_options(global)?.read()?;
+    let ca = profile.ca;
+    Ok(profile
+        .cert
+        .zip(profile.key)
+        .map(|(certificate, key)| Files {
+            ca,
+            certificate,
+            key,
+        }))
+}
+
+/// Renews the context's certificate if that is due. Files that cannot be read are left to the command,
+/// which reports them, and those that cannot be written to `doctor`.
+pub async fn renew_if_due(global: &Global) {
+    let Ok(Some(files)) = files(global) else {
+        return;
+    };
+    let dir = files.certificate.with_file_name(".");
+    if rustix::fs::access(&dir, Access::WRITE_OK).is_err() {
+        return;
+    }
+    // Two commands at once could leave the key of one beside the certificate of the other.
+    let Ok(_lock) = File::open(&dir).and_then(|lock| lock.lock().map(|()| lock)) else {
+        return;
+    };
+    let Ok(life) = Identity::load(files).map(|identity| identity.life()) else {
+        return;
+    };
+    let now_s = now_ms() / 1_000;
+    let renewed = if life.is_valid(now_s) && life.is_due(now_s, 0.0) {
+        let hurried = Global {
+            timeout: Some(RENEWAL_MAX),
+            request_id: None,
+            ..global.clone()
+        };
+        replace(&hurried).await.map(drop)
+    } else if now_s >= life.expires_s && dir == Path::new(HOME).join("pki") {
+        certify_on_controller()
+    } else {
+        return;
+    };
+    if let Err(error) = renewed {
+        let cause = error.lines().next().unwrap_or_default();
+        warn(&format!(
+            "the operator certificate is due, and was not renewed: {cause}"
+        ));
+    }
+}
+
+/// Renews the packaged operator certificate from the CA's key, which also works after its expiry.
+pub fn certify_on_controller() -> Result<()> {
+    let mut renew = Command::new(binary("cloud-controller")?);
+    quietly(renew.args(["certify-operator", "--if-due"])).context("the operator's certificate")
 }

@@ -75,6 +75,7 @@ fn load_of(nodes: Vec<nube_proto::v1::Node>) -> Load {
         now_ms: NOW_MS,
         nodes,
         instances: vec![web],
+        projects: Default::default(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Arguments of `init`.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -15,6 +16,7 @@ use clap::Args;
 #[command(after_help = "Examples:
   cloudctl init
   cloudctl init --address 192.0.2.11 --name h1
+  cloudctl init --restore /mnt/backups --secret cluster.secret
 
 `cloudctl node add NAME` and `cloudctl cluster add NAME` print the line that adds a host or
 a controller.")]
@@ -39,4 +41,34 @@ pub struct Init {
     /// ISO 4217 code of all prices. It cannot change once anything is billed. [default: EUR]
     #[arg(long, value_name = "CODE")]
     pub currency: Option<String>,
+
+    /// Restore a cluster from a backup file, or from the target of its schedule: a directory or
+    /// `s3://BUCKET[/PREFIX]`. This host gets the only controller, and the hosts must join again.
+    #[arg(long, value_name = "BACKUP", requires = "secret", conflicts_with_all = ["name", "zone", "currency"], help_heading = "Restore")]
+    pub restore: Option<PathBuf>,
+
+    /// `cluster.secret` of any of the old controllers.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "restore",
+        help_heading = "Restore"
+    )]
+    pub secret: Option<PathBuf>,
+
+    /// An old controller.toml, whose settings the new controller gets. [default: this host's]
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "restore",
+        help_heading = "Restore"
+    )]
+    pub settings: Option<PathBuf>,
+
+    /// Stop this host's controller, and move its files aside.
+    #[arg(long, requires = "restore", help_heading = "Restore")]
+    pub replace: bool,
+
+    #[command(flatten, next_help_heading = "Restore")]
+    pub choice: crate::commands::cluster::backup_source::Choice,
 }

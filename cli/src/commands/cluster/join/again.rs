@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use nube_client::error::{Context, Error, Result};
 use nube_os::durable::{PUBLIC, SECRET, replace};
 use nube_proto::v1::JoinResponse;
+use serde::Deserialize;
+use toml::{Spanned, Value};
 
 use super::args::Join;
 use super::files::CONFIG_AGENT;
@@ -34,40 +36,54 @@ pub async fn enroll_again(
     let staging = dir.join(STAGING);
     let (answer, _) = enroll(app, &staging, args, token).await?;
     let settings = fs::read_to_string(&config).context(format!("`{}`", config.display()))?;
+    let has_new_ca = fs::read(dir.join("ca.pem")).is_ok_and(|old| old != answer.ca.as_bytes());
+    let new_settings =
+        with_identity(&settings, &answer, has_new_ca).context(format!("`{}`", config.display()))?;
     stop(!settings.contains(&answer.node_id))?;
 
     let adopt = || {
         for (name, mode) in [("ca.pem", PUBLIC), ("tls.key", SECRET), ("tls.pem", PUBLIC)] {
             replace(&dir.join(name), &fs::read(staging.join(name))?, mode)?;
         }
-        replace(
-            &config,
-            with_identity(&settings, &answer).as_bytes(),
-            PUBLIC,
-        )?;
+        replace(&config, new_settings.as_bytes(), PUBLIC)?;
         fs::remove_dir_all(&staging)
     };
     adopt().context(format!("`{}`", dir.display()))?;
     Ok((answer, config))
 }
 
-/// Replaces the two keys that name the host. The operator's other lines and comments stay.
-fn with_identity(config: &str, answer: &JoinResponse) -> String {
-    let mut text = format!(
-        "node_id = {}\nname = {}\n",
-        toml::Value::from(&*answer.node_id),
-        toml::Value::from(&*answer.name)
-    );
-    let mut is_in_table = false;
-    for line in config.trim_start_matches('\u{feff}').lines() {
-        is_in_table |= line.trim_start().starts_with('[');
-        let key = line.split_once('=').map(|(key, _)| key.trim());
-        if is_in_table || !matches!(key, Some("node_id" | "name")) {
-            text += line;
-            text += "\n";
-        }
+#[derive(Deserialize)]
+struct Identity {
+    node_id: Spanned<Value>,
+    name: Spanned<Value>,
+    controllers: Spanned<Value>,
+}
+
+/// Replaces the values that name the host, and in a new cluster its controllers. The operator's other
+/// lines and comments stay.
+fn with_identity(
+    config: &str,
+    answer: &JoinResponse,
+    is_new_cluster: bool,
+) -> Result<String, toml::de::Error> {
+    let mut text = config.trim_start_matches('\u{feff}').to_owned();
+    let old: Identity = toml::from_str(&text)?;
+    let mut changes = vec![
+        (old.node_id.span(), Value::from(&*answer.node_id)),
+        (old.name.span(), Value::from(&*answer.name)),
+    ];
+    if is_new_cluster {
+        changes.push((
+            old.controllers.span(),
+            Value::from(answer.controllers.clone()),
+        ));
     }
-    text
+    // A change shifts the text after it.
+    changes.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
+    for (span, value) in changes {
+        text.replace_range(span, &value.to_string());
+    }
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -79,10 +95,19 @@ mod test {
         let answer = JoinResponse {
             node_id: "n-2".into(),
             name: "new".into(),
+            controllers: vec!["c9:7101".into()],
             ..JoinResponse::default()
         };
-        let before = "# Rack 7\r\n  name='old'\r\nnode_id = \"n-1\"\r\n[labels]\r\nname = \"kept\"";
-        let after = "node_id = \"n-2\"\nname = \"new\"\n# Rack 7\n[labels]\nname = \"kept\"\n";
-        assert_eq!(with_identity(before, &answer), after);
+        let config = |name, id, controllers| {
+            format!(
+                "# Rack 7\r\n  name={name}\r\ncontrollers = {controllers}\r\nnode_id = {id}\r\n[labels]\r\nname = 'kept'"
+            )
+        };
+        let old_list = "[\r\n  '[::1]:7101',\r\n]";
+        let before = format!("\u{feff}{}", config("'old'", "'n-1'", old_list));
+        for (is_new_cluster, list) in [(false, old_list), (true, "[\"c9:7101\"]")] {
+            let after = with_identity(&before, &answer, is_new_cluster).expect("valid");
+            assert_eq!(after, config("\"new\"", "\"n-2\"", list));
+        }
     }
 }

@@ -15,8 +15,12 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
         None => Service::Agent,
     };
     let _lock = system::check_and_lock()?;
-    for service in [Service::Controller, Service::Agent] {
-        refuse_another_cluster(service, token)?;
+    refuse_another_cluster(Service::Controller, token)?;
+    // A restored cluster has a new CA.
+    if !args.again {
+        refuse_another_cluster(Service::Agent, token).map_err(|error| {
+            error.detail("if that cluster was restored from a backup, add --again")
+        })?;
     }
     let unit = service.unit();
     if service.is_configured() && !args.again {

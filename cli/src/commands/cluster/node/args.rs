@@ -58,6 +58,7 @@ pub enum Node {
         confirm: crate::args::Confirm,
     },
     Recover(crate::commands::storage::restore::Recover),
+    Maintain(crate::commands::cluster::maintenance::Maintain),
     /// Stop placing new instances on a node. Existing instances keep running.
     #[command(after_help = "Example: cloudctl node drain node-1 --evacuate")]
     Drain {

@@ -1,21 +1,19 @@
 //! `cluster restore`: creates a trial cluster from a backup. `cloud-controller` reads the backup
 //! and writes the files; this module handles the cluster's record, sizes and processes.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
 use nube_client::wait::Waiter;
-use nube_present::text::escape;
 use nube_proto::v1::{DifferenceKind, ListDifferencesResponse};
-use serde::{Deserialize, Serialize};
 
-use super::layout::{self, LocalCluster, binary};
+use super::layout::{self, LocalCluster};
 use super::process::Process;
-use super::{add_cluster_arguments, check_sizes, new_cluster, output};
+use super::{add_cluster_arguments, check_sizes, new_cluster};
 use crate::commands::App;
+use crate::commands::cluster::backup_source::{Restored, Source, Summary};
 use crate::commands::cluster::cluster::args::Restore;
 use crate::commands::cluster::cluster::differences;
 use crate::output::progress::{Progress, Track};
@@ -27,58 +25,6 @@ const STAGING: &str = "restoring";
 const UNREPORTED: &str = "restored";
 /// The restored state shows hosts as ready before their agents have connected.
 const HOSTS_WAIT: Duration = Duration::from_secs(20);
-
-/// What `cloud-controller backup-show` prints.
-#[derive(Debug, Deserialize)]
-struct BackupSummary {
-    cluster_id: String,
-    index: u64,
-    state_hash: String,
-    nodes: Vec<String>,
-}
-
-/// What `cloud-controller restore` prints.
-#[derive(Debug, Deserialize)]
-struct Restored {
-    cluster_id: String,
-    index: u64,
-    state_hash: String,
-    aside: Option<PathBuf>,
-    sleeping_keys: Vec<SuspendedKey>,
-    #[serde(default)]
-    billing_note: String,
-}
-
-/// An access key from the backup. It is suspended, because it may have been deleted since.
-#[derive(Debug, Deserialize, Serialize)]
-struct SuspendedKey {
-    id: String,
-    principal: String,
-    project: Option<String>,
-    role: String,
-}
-
-/// `access-key list` shows the rest.
-const KEYS_SHOWN_MAX: usize = 20;
-
-fn keys_text(keys: &[SuspendedKey]) -> String {
-    if keys.is_empty() {
-        return String::new();
-    }
-    let mut text =
-        "These access keys are suspended until you confirm them (cloudctl access-key confirm \
-                    KEY):\n"
-            .to_owned();
-    for key in keys.iter().take(KEYS_SHOWN_MAX) {
-        let place = key.project.as_deref().unwrap_or("the cluster");
-        let line = format!("  {} {}, {} of {place}", key.id, key.principal, key.role);
-        text += &(escape(&line) + "\n");
-    }
-    if let more @ 1.. = keys.len().saturating_sub(KEYS_SHOWN_MAX) {
-        text += &format!("  and {more} more: cloudctl access-key list\n");
-    }
-    text
-}
 
 /// Rejects an interrupted restore, which `up` would mistake for a new cluster.
 pub fn refuse_unfinished(dir: &Path) -> Result<()> {
@@ -92,41 +38,24 @@ pub fn refuse_unfinished(dir: &Path) -> Result<()> {
 pub async fn run(app: &App, args: Restore) -> Result<()> {
     layout::keep_private();
     let dir = app.cloud_dir()?;
-    let program = binary("cloud-controller")?;
     let progress = Progress::new();
     let track = progress.track("restore");
-    track.doing("reading the backup");
-    // Verify the backup before changing anything.
-    let mut show = Command::new(&program);
-    let backup = output(
-        show.arg("backup-show").arg(&args.file),
-        "reading the backup",
-    )?;
-    let backup: BackupSummary =
-        serde_json::from_slice(&backup).context("the backup's description")?;
-    track.done(&format!(
-        "backup of {} at {}",
-        backup.cluster_id, backup.index
-    ));
+    let source = Source {
+        place: &args.file,
+        secret: &args.secret,
+        choice: &args.choice,
+    };
+    let backup = source.verify(&track)?;
     let cluster = cluster(&dir, &args, &backup)?;
     if args.replace {
         stop(&dir, &cluster, &track).await?;
     }
     // Write the record first, so that `down --purge` finds everything created after it.
     cluster.write(&dir)?;
-    let mut command = Command::new(&program);
-    command.arg("restore").arg("--backup").arg(&args.file);
-    command.arg("--cluster-secret").arg(&args.secret);
-    if args.replace {
-        command.arg("--replace");
-    }
-    add_cluster_arguments(&mut command, &dir, &cluster, &args.sizes);
-    let answer = output(&mut command, "making the new cluster")?;
-    let restored: Restored = serde_json::from_slice(&answer).context("the restore's answer")?;
-    if restored.state_hash != backup.state_hash {
-        let text = "the restored state has another hash than the backup: do not start it";
-        return Err(Error::failed(text));
-    }
+    let restored = source.restore(&backup, &track, |command| {
+        command.args(args.replace.then_some("--replace"));
+        add_cluster_arguments(command, &dir, &cluster, &args.sizes);
+    })?;
     std::fs::write(dir.join(UNREPORTED), "").context("noting the restore")?;
     drop(track);
     print_result(app, &dir, &cluster, &backup, &restored)
@@ -158,7 +87,7 @@ pub async fn differences(
 }
 
 /// The directory's existing record, or a new one sized for the backup's nodes.
-fn cluster(dir: &Path, args: &Restore, backup: &BackupSummary) -> Result<LocalCluster> {
+fn cluster(dir: &Path, args: &Restore, backup: &Summary) -> Result<LocalCluster> {
     match (LocalCluster::read(dir)?, args.replace) {
         (Some(cluster), true) => check_sizes(&cluster, &args.sizes),
         (Some(_), false) => Err(Error::failed(format!(
@@ -214,7 +143,7 @@ fn print_result(
     app: &App,
     dir: &Path,
     cluster: &LocalCluster,
-    backup: &BackupSummary,
+    backup: &Summary,
     restored: &Restored,
 ) -> Result<()> {
     let foreign: Vec<&str> = {
@@ -230,6 +159,7 @@ fn print_result(
         "sleeping_keys": restored.sleeping_keys,
         "other_nodes": foreign,
         "billing_note": restored.billing_note,
+        "lost_files": restored.lost_files,
     });
     let view = |_| {
         let mut fields = Fields::new("cluster", &restored.cluster_id)
@@ -240,19 +170,12 @@ fn print_result(
             fields = fields.with("put aside", aside.display());
         }
         fields = fields.with("hosts to join", foreign.join(", "));
-        let images = dir.join("images");
-        let missing = match images.exists() {
-            true => String::new(),
-            false => format!(
-                "Image files are not part of a backup: copy the old `images` to {}, or import \
-                 them again.\n",
-                images.display()
-            ),
-        };
-        let up = format!("Start it: cloudctl --dir {} up\n", dir.display());
-        let keys = keys_text(&restored.sleeping_keys);
-        let billing = &restored.billing_note;
-        format!("{}{missing}{keys}{billing}\n{up}", lines(fields))
+        let notes = restored.notes(&dir.join("images"));
+        format!(
+            "{}{notes}Start it: cloudctl --dir {} up\n",
+            lines(fields),
+            dir.display()
+        )
     };
     app.output.value(&answer, view)
 }

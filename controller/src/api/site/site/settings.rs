@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use minicbor::bytes::ByteVec;
 use nube_proto::v1;
+use nube_state::site::site::HeartbeatUrl;
 use nube_state::site::site::{self, AcmeBinding, MailServer, Provider, Setting};
 use nube_state::{AccessRole, RoleBinding, State};
 use nube_types::limits::LOGO_BYTES_MAX;
@@ -54,6 +55,10 @@ pub fn validate(
         acme.map(Setting::Acme).map(Ok),
         acme_binding(secret, request).transpose(),
         request
+            .heartbeat_url
+            .as_deref()
+            .map(|url| heartbeat(secret, url)),
+        request
             .mail
             .as_ref()
             .map(|server| mail(secret, old.mail.as_ref(), server).map(Setting::Mail)),
@@ -101,6 +106,17 @@ fn acme_binding(
     Ok(Some(Setting::AcmeBinding(AcmeBinding {
         key_id,
         hmac_key_sealed,
+    })))
+}
+
+fn heartbeat(secret: &Secret, typed: &str) -> Result<Setting, Status> {
+    if typed.trim().is_empty() {
+        return Ok(Setting::Heartbeat(None));
+    }
+    let url = outbound::parse_url(typed.trim()).map_err(|rule| invalid("heartbeat_url", rule))?;
+    Ok(Setting::Heartbeat(Some(HeartbeatUrl {
+        host: url.host_str().unwrap_or_default().to_owned(),
+        sealed: secret.seal_text(url.as_str()),
     })))
 }
 

@@ -113,7 +113,7 @@ fn choose_host(context: &SharedContext, state: &State) -> Result<NodeId, Status>
     };
     let hosts = state
         .hosts()
-        .filter(|host| host.reachable && !host.drained)
+        .filter(|host| host.reachable && !host.drained && host.impairment.is_none())
         .map(|host| host.facts.id);
     let chosen = hosts.filter(converts).choose(&mut rand::rng());
     chosen.ok_or_else(|| {

@@ -46,3 +46,16 @@ pub(crate) fn note_labels(state: &State, command: &SetNodeLabels) -> Note {
     let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
     Note::about::<Node>("node.label", state, &command.node).detail(detail)
 }
+
+pub(crate) fn set_impairment(
+    state: &mut State,
+    node: NodeId,
+    impairment: Option<String>,
+) -> Result<crate::Outcome, crate::Refusal> {
+    let mut host = crate::resource::get::<super::Node>(state, &node)?.clone();
+    host.impairment = impairment.as_deref().map(super::bounded);
+    host.revision = state.index;
+    state.nodes.put(host);
+    state.placement_revision = state.index;
+    Ok(crate::Outcome::Done)
+}

@@ -88,6 +88,8 @@ pub struct LaunchOptions {
     /// The delay of the policy `Restore`, or `None` for the default.
     #[n(7)]
     pub restore_delay_s: Option<u32>,
+    #[n(8)]
+    pub start_priority: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -80,6 +80,7 @@ fn create(
     let options = command.options.unwrap_or_default();
     update::check_lifetime(options.protected, options.expires_at)?;
     let failover = Failover::for_policy(command.on_host_failure, options.restore_delay_s)?;
+    let start_priority = super::start_order::checked(options.start_priority.unwrap_or_default())?;
     check_names(state, command)?;
     let devices = devices(command, &image);
     hardware::check_image(&image, devices)?;
@@ -102,6 +103,7 @@ fn create(
         let mut instance = new_record(state, command, new, &image, &size);
         instance.scaling_group = group;
         instance.failover = failover;
+        instance.start_priority = start_priority;
         if !image.is_for_containers() {
             instance.set_hardware(hardware::at_launch(state, new.node, devices));
         }
@@ -392,5 +394,7 @@ fn new_record(
         public_ipv6: None,
         failover: None,
         restored: None,
+        start_priority: None,
+        held_since: None,
     }
 }

@@ -47,6 +47,7 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
     }
     // Skip duplicates, which would cause two transitions at one index.
     let mut listed = BTreeSet::new();
+    let mut found_dead = Vec::new();
     for observed in &command.observed {
         if !listed.insert(observed.instance) {
             continue;
@@ -63,11 +64,13 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
         if let Some(mut instance) = placed.filter(|instance| observed.epoch <= instance.epoch) {
             if observed.epoch == instance.epoch {
                 observe(state, &mut instance, observed);
+                found_dead.extend(observed.found_dead.then_some(instance.id));
             }
             overrun::observe(state, &mut instance, observed);
             instance::store(state, instance);
         }
     }
+    instance::start_order::hold(state, &found_dead);
     if command.full {
         fail_unreported(state, command, &listed);
     }

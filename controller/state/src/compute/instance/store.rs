@@ -26,6 +26,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     instance.revision = state.index;
     if let Some(before) = &before {
         sleep::follow(state, before, &mut instance);
+        super::start_order::follow(before, &mut instance);
     }
     // Take the old record out of the indexes.
     let needs_reindexing = !before
@@ -106,7 +107,12 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
             record.boot_drive(),
             record.media.is_some(),
         );
-        let boot = (record.hardware, record.rescue(), record.pending_backup());
+        let boot = (
+            record.hardware,
+            record.rescue(),
+            record.pending_backup(),
+            record.held_since,
+        );
         (
             record.generation,
             record.epoch,

@@ -54,6 +54,8 @@ pub struct UpdateInstance {
     pub on_host_failure: Option<instance::HostFailurePolicy>,
     #[n(14)]
     pub restore_delay_s: Option<u32>,
+    #[n(15)]
+    pub start_priority: Option<u32>,
 }
 
 pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outcome, Refusal> {
@@ -99,6 +101,9 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
     if let Some(new) = command.sleep_policy.clone() {
         let policy = &mut instance.sleep.get_or_insert_default().policy;
         *policy = new.over(std::mem::take(policy));
+    }
+    if let Some(priority) = command.start_priority {
+        instance.start_priority = instance::start_order::checked(priority)?;
     }
     let policy = command.on_host_failure.unwrap_or(instance.on_host_failure);
     recovery::change_policy(state, &mut instance, policy, command.restore_delay_s)?;
@@ -157,6 +162,11 @@ pub(crate) fn note(state: &State, command: &UpdateInstance) -> Note {
     if command.on_host_failure.is_some() || command.restore_delay_s.is_some() {
         parts.push("host failure policy".to_owned());
     }
+    parts.extend(
+        command
+            .start_priority
+            .map(|priority| format!("start priority {priority}")),
+    );
     let changed = command.hardware.and(state.instances.get(&command.instance));
     parts.extend(changed.map(Instance::hardware).map(|hardware| {
         format!(

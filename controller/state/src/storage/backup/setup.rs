@@ -114,6 +114,7 @@ impl Setup {
             labels: _,
             on_host_failure: _,
             failover: _,
+            start_priority: _,
             needs: _,
             protected: _,
             expires_at: _,
@@ -145,6 +146,7 @@ impl Setup {
             public_ipv6: _,
             started_at: _,
             restored: _,
+            held_since: _,
         } = instance;
         let network_record = state.networks.get(network);
         let subnet = network_record.and_then(|record| subnet::around(state, record, *address));

@@ -165,6 +165,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             without_public_ipv6: false,
             behavior: None,
             restore_delay_s: None,
+            start_priority: protected.then_some(1),
         },
     );
     prop::option::weighted(0.2, options)

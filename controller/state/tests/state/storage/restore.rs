@@ -2,7 +2,7 @@
 //! invariants and the bill are checked after each entry.
 
 mod backups;
-mod cloud;
+pub mod cloud;
 mod displaced;
 mod in_place;
 mod lease;
@@ -23,16 +23,16 @@ use nube_types::{InstanceId, NodeId, VolumeId};
 use self::cloud::Cloud;
 use crate::fixture::{self, PROJECT, recorded, settings};
 
-const HOME: NodeId = NodeId(91);
-const SPARE: NodeId = NodeId(92);
+pub const HOME: NodeId = NodeId(91);
+pub const SPARE: NodeId = NodeId(92);
 const THIRD: NodeId = NodeId(93);
 /// The id that a removed host gets when it joins again.
 const REJOINED: NodeId = NodeId(94);
-const VM: InstanceId = InstanceId(90);
+pub const VM: InstanceId = InstanceId(90);
 const DATA: VolumeId = VolumeId(90);
 const OWN_DISK: Origin = Origin::Instance(VM);
 const DATA_DISK: Origin = Origin::Volume(DATA);
-const MINUTE_MS: u64 = 60_000;
+pub const MINUTE_MS: u64 = 60_000;
 
 /// [`VM`] runs on [`HOME`] with the local volume [`DATA`], and has no backup.
 fn server(policy: HostFailurePolicy) -> Cloud {

@@ -10,6 +10,8 @@ use crate::view::{Fields, Tone, Value, View};
 pub fn state(node: &Node) -> (String, Verdict) {
     let word = enum_word(node.state().as_str_name(), "NODE_STATE");
     match node.state() {
+        NodeState::Ready if node.maintenance_since_ms != 0 => ("maintenance".into(), Verdict::Warn),
+        NodeState::Ready if !node.impairment.is_empty() => ("impaired".into(), Verdict::Fail),
         NodeState::Ready if node.drained => ("drained".into(), Verdict::Warn),
         NodeState::Ready if node.evictions > 0 => ("clearing".into(), Verdict::Warn),
         NodeState::Ready => (word, Verdict::Ok),
@@ -97,6 +99,12 @@ impl View for Node {
             .with("zone", &self.zone)
             .with("state", format!("{state}{fenced}{drained}"))
             .with_if(self.evictions > 0, "to evict", evictions)
+            .with("no new work", &self.impairment)
+            .with_if(
+                self.maintenance_since_ms != 0,
+                "maintenance",
+                format!("since {}", time(self.maintenance_since_ms)),
+            )
             .with_if(
                 self.fence_epoch > 0,
                 "declared lost",

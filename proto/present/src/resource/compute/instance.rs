@@ -188,10 +188,7 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
         "{} desired, {} applied",
         instance.generation, instance.applied_generation
     );
-    fields = fields
-        .with("if lost|If its host is lost", host_failure(instance))
-        .with("restored", last_restore(instance));
-    with_network_and_login(fields, instance)
+    with_network_and_login(with_recovery(fields, instance), instance)
         .with("user-data", user_data_line(instance))
         .with("scaling group", group)
         .with("labels", Value::labels(&instance.labels))
@@ -206,6 +203,14 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
         .with("-changed", time(instance.state_changed_at_ms))
         .with("-generation", generations)
         .with("-revision", instance.revision)
+}
+
+fn with_recovery(fields: Fields, instance: &Instance) -> Fields {
+    let priority = instance.start_priority;
+    fields
+        .with("if lost|If its host is lost", host_failure(instance))
+        .with_if(priority > 0, "priority|Start priority", priority)
+        .with("restored", last_restore(instance))
 }
 
 fn host_failure(instance: &Instance) -> String {

@@ -22,6 +22,10 @@ impl View for Site {
             0 => "not issued yet".to_owned(),
             at => format!("valid until {}", time(at)),
         };
+        let heartbeat = match self.heartbeat_paused {
+            true => format!("{}, paused since the restore", self.heartbeat_host),
+            false => self.heartbeat_host.clone(),
+        };
         Fields::new("name", profile.name)
             .with("support", profile.support)
             .with("address", or_none(&self.url))
@@ -32,6 +36,7 @@ impl View for Site {
             .with("sender", mail.from)
             .with_if(mail.no_reminders, "reminders", "off")
             .with_if(self.failing_mail > 0, "failing mail", self.failing_mail)
+            .with("heartbeat", heartbeat)
             .with("provider", or_none(&provider.issuer))
             .with("client", provider.client_id)
             .with("redirect|Redirect URI", provider.redirect_uri)

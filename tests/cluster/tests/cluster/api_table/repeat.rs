@@ -468,6 +468,20 @@ const CALLS: &[(&str, &str)] = &[
         "ClusterService/DiscardDisk",
         r#"{"node": "node-1", "disk": "i-0000000000000001"}"#,
     ),
+    (
+        "ClusterService/SetMemberAddress",
+        r#"{"member_id": 1, "address": "$member"}"#,
+    ),
+    (
+        "ClusterBackupService/SetClusterBackupSchedule",
+        r#"{"target": "/dev/null/backups"}"#,
+    ),
+    ("ClusterBackupService/DeleteClusterBackupSchedule", "{}"),
+    ("MaintenanceService/EndMaintenance", r#"{"node": "node-1"}"#),
+    (
+        "MaintenanceService/BeginMaintenance",
+        r#"{"node": "node-1"}"#,
+    ),
     ("OperationService/EvacuateNode", r#"{"node": "node-1"}"#),
     // Late, because the project can create nothing afterwards.
     (
@@ -704,6 +718,13 @@ async fn placeholders(
     Ok(vec![
         ("$person", site.id_of(&person).await?),
         ("$image", image.to_string()),
+        (
+            "$member",
+            nube_harness::storage::text(
+                &cloud.json(&["cluster", "members"])?["members"][0],
+                "address",
+            )?,
+        ),
         (
             "$month",
             nube_harness::shell("date -u +%Y-%m")?.trim().to_owned(),

@@ -23,7 +23,7 @@ const SIZE: Size = Size {
 };
 
 /// Serves each directory in `dir` as an S3 bucket until the runtime stops. Returns the URL.
-fn serve(runtime: &Runtime, dir: &Path) -> anyhow::Result<String> {
+pub fn serve(runtime: &Runtime, dir: &Path) -> anyhow::Result<String> {
     let files = s3s_fs::FileSystem::new(dir);
     let files = files.map_err(|error| anyhow::anyhow!("{}: {error:?}", dir.display()))?;
     let mut service = S3ServiceBuilder::new(files);

@@ -39,6 +39,28 @@ pub fn relocate(world: &mut World) -> Result<Played> {
     check::everything(world).map(Some)
 }
 
+/// Empties a host for its maintenance, and brings its guests back.
+pub fn maintain(world: &mut World) -> Result<Played> {
+    let guest = or_skip!(world.guest(is_own));
+    let from = host(world, &guest)?;
+    world.admin(&format!("node maintain {from} --wait-timeout 600"))?;
+    ensure!(host(world, &guest)? != from, "{} has stayed", guest.name);
+    check::hosts_are_clean(world)?;
+    world.admin(&format!("node maintain {from} --done --wait-timeout 600"))?;
+    ensure!(host(world, &guest)? == from, "{} is not back", guest.name);
+    check::hosts_are_clean(world)?;
+    check::everything(world).map(Some)
+}
+
+/// Has the cluster back itself up once, with all files that it has now.
+pub fn back_up_cluster(world: &mut World) -> Result<Played> {
+    let target = world.file("cluster-backups");
+    world.admin(&format!("cluster backup-schedule set {target} --keep 1"))?;
+    world
+        .admin("cluster backup-schedule remove")
+        .map(|_| Some(()))
+}
+
 /// Kills an agent or the leader, sometimes during a launch, and starts it again.
 pub fn kill(world: &mut World) -> Result<Played> {
     let member = match world.any(HOSTS).filter(|_| world.chance(60)) {

@@ -77,20 +77,31 @@ pub fn operation_of(state: &State, command: &MoveInstance, instance: &Instance) 
     }
 }
 
-/// Queues the move of one volume. A move without a target is part of an evacuation.
+/// Returns the move of one volume, if it has a host. A move without a target is part of an
+/// evacuation.
+pub(crate) fn volume_operation(
+    state: &State,
+    id: OperationId,
+    volume: &Volume,
+    to: Option<NodeId>,
+) -> Option<Operation> {
+    let subject = (volume.project, Origin::Volume(volume.id), &volume.name);
+    let work = queued(volume.node?, to, false, vec![volume.id]);
+    Some(Operation {
+        by_operator: to.is_none(),
+        ..Operation::new(state, id, subject, work)
+    })
+}
+
 pub(crate) fn queue_volume(
     state: &mut State,
     id: OperationId,
     volume: &Volume,
     to: Option<NodeId>,
 ) {
-    let Some(from) = volume.node else { return };
-    let subject = (volume.project, Origin::Volume(volume.id), &volume.name);
-    let operation = Operation {
-        by_operator: to.is_none(),
-        ..Operation::new(state, id, subject, queued(from, to, false, vec![volume.id]))
-    };
-    operation::store(state, operation);
+    if let Some(operation) = volume_operation(state, id, volume, to) {
+        operation::store(state, operation);
+    }
 }
 
 /// Returns why a host cannot send anything, if it cannot.

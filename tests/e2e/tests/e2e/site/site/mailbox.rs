@@ -87,6 +87,15 @@ impl Mailbox {
         all.is_empty()
     }
 
+    /// Returns the subjects of all letters to this address, oldest first.
+    pub fn subjects(&self, to: &str) -> Vec<String> {
+        let all = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        let letters = all.iter().filter(|letter| letter["to"] == to);
+        letters
+            .filter_map(|letter| letter["subject"].as_str().map(str::to_owned))
+            .collect()
+    }
+
     /// Waits for a matching letter and returns the newest, which stays in the mailbox.
     pub fn wait(&self, to: &str, subject_part: &str) -> Result<Letter> {
         let fits = |letter: &&Value| {

@@ -1,0 +1,60 @@
+//! Notices a container whose disk has become read-only. ext4 does that after a write error, such as on
+//! a host whose disk is full, and only a new mount undoes it.
+
+use std::time::Duration;
+
+/// The shim mounts the container's own disk here, in its own mount namespace.
+pub const DISK: &str = "/tmp/disk";
+/// It mounts each volume below this directory.
+pub const VOLUMES: &str = "/tmp/volumes";
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns only when a disk of the shim with this pid is read-only, with the reason.
+pub async fn watch(pid: u32) -> &'static str {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // The file is unreadable once the process has ended, which its own watch reports.
+        let mounts = tokio::fs::read_to_string(format!("/proc/{pid}/mountinfo")).await;
+        if mounts.is_ok_and(|mounts| mounts.lines().any(is_broken)) {
+            return "its disk became read-only after a write error, as on a host without free space";
+        }
+    }
+}
+
+/// Takes a line of `mountinfo`. A broken mount is writable while its file system is not.
+fn is_broken(line: &str) -> bool {
+    let Some((mount, file_system)) = line.split_once(" - ") else {
+        return false;
+    };
+    let [_, _, _, _, point, mount_options, ..] = Vec::from_iter(mount.split(' '))[..] else {
+        return false;
+    };
+    let ["ext4", _, options] = Vec::from_iter(file_system.split(' '))[..] else {
+        return false;
+    };
+    let is_containers = point == DISK || std::path::Path::new(point).starts_with(VOLUMES);
+    // Linux 6.15 has replaced `ro` with `emergency_ro`.
+    let is_stopped = |option| ["ro", "emergency_ro"].contains(&option);
+    is_containers && mount_options.starts_with("rw") && options.split(',').any(is_stopped)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn only_a_containers_disk_that_was_writable_counts() {
+        for (point, mount_options, options, expected) in [
+            (DISK, "rw,nosuid", "ro", true),
+            ("/tmp/volumes/0a", "rw", "rw,emergency_ro", true),
+            (DISK, "rw,nosuid", "rw,errors=remount-ro", false),
+            (DISK, "ro,nosuid", "ro,norecovery", false),
+            ("/srv", "rw", "ro", false),
+        ] {
+            let line =
+                format!("90 80 7:1 / {point} {mount_options} shared:1 - ext4 /dev/loop1 {options}");
+            assert_eq!(is_broken(&line), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! `node maintain`: empties a host for its maintenance, and brings its servers back.
+
+use clap::Args;
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::health::cluster::runs_on;
+use nube_proto::v1::{BeginMaintenanceRequest, EndMaintenanceRequest, MaintenanceMoves};
+
+use super::controllers::Controllers;
+use super::node;
+use super::operation::{self, Wait};
+use crate::commands::App;
+use crate::complete;
+use crate::output::progress::{Progress, warn};
+use crate::output::table::list;
+
+/// Prepare a node for maintenance, or end it.
+///
+/// Hands over leadership, and moves the node's instances, local volumes and NAT gateways away. Running
+/// VMs keep running, and containers restart. For two hours, nobody is told that the node is down.
+/// Repeat the command to retry moves that have failed.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl node maintain h2
+  cloudctl node maintain h2 --done")]
+pub struct Maintain {
+    /// Name or id.
+    #[arg(add = complete::names("node"))]
+    pub node: String,
+    /// End the maintenance, and move back what the node had.
+    #[arg(long)]
+    pub done: bool,
+    /// Stop running VMs for their moves, in both directions.
+    #[arg(long, conflicts_with = "done")]
+    pub cold: bool,
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+pub async fn run(app: &App, client: &Client, args: Maintain) -> Result<()> {
+    let host = node::get(client, args.node).await?;
+    let name = &host.name;
+    let (moves, result) = if args.done {
+        let moves = end(client, name, args.wait).await?;
+        (moves, format!("the maintenance of {name} is over"))
+    } else {
+        let controllers = Controllers::survey(client).await?;
+        let members = controllers.all.iter().map(|controller| &controller.member);
+        let leaving = members.filter(|member| runs_on(member, &host));
+        let leaving = Vec::from_iter(leaving.map(|member| member.id));
+        if let Some(warning) = controllers.quorum_without(&leaving).warning(name) {
+            warn(&warning);
+        }
+        controllers
+            .hand_over(client, &leaving, &Progress::new())
+            .await?;
+        let moves = begin(client, name, args.cold, args.wait).await?;
+        let state = if args.wait.no_wait {
+            "being emptied"
+        } else {
+            "empty"
+        };
+        (
+            moves,
+            format!("{name} is {state}; afterwards, run `cloudctl node maintain {name} --done`"),
+        )
+    };
+    app.output
+        .message(&moves, |style| match moves.operations.as_slice() {
+            [] => format!("{result}\n"),
+            operations => format!("{}{result}\n", list(style, operations)),
+        })
+}
+
+pub async fn begin(
+    client: &Client,
+    host: &str,
+    cold: bool,
+    wait: Wait,
+) -> Result<MaintenanceMoves> {
+    let request = BeginMaintenanceRequest {
+        request_id: client.request_id(),
+        node: host.to_owned(),
+        cold,
+    };
+    let mut moves = client.call("begin maintenance", request).await?;
+    moves.warnings.iter().for_each(|warning| warn(warning));
+    let followed = operation::follow_all(client, &mut moves.operations, wait).await;
+    followed.map_err(|error| {
+        error.hint(format!(
+            "{host} is not empty, so keep it running; remove the cause and repeat the command, or \
+             undo it with `cloudctl node maintain {host} --done`"
+        ))
+    })?;
+    Ok(moves)
+}
+
+pub async fn end(client: &Client, host: &str, wait: Wait) -> Result<MaintenanceMoves> {
+    let request = EndMaintenanceRequest {
+        request_id: client.request_id(),
+        node: host.to_owned(),
+    };
+    let mut moves = client.call("end maintenance", request).await?;
+    let followed = operation::follow_all(client, &mut moves.operations, wait).await;
+    let advice =
+        format!("the maintenance is over; `cloudctl move INSTANCE --to {host}` tries again");
+    followed.map_err(|error| error.hint(advice))?;
+    Ok(moves)
+}

@@ -1,0 +1,187 @@
+//! The leader's loop for the cluster's own backups. Each one copies only the files that the target
+//! lacks, so the next attempt continues an interrupted one.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use nube_os::s3::Credentials;
+use nube_state::billing::invoice::numbering;
+use nube_state::cluster::backup_schedule::{self, Attempt, Plan};
+use nube_state::storage::{damage, upload};
+use nube_state::{Blob, Command, State};
+use nube_types::limits::TICK_MS;
+use rand::seq::IndexedRandom;
+use tokio::time::sleep;
+
+use super::{leading_term, propose, until_deposed};
+use crate::context::{Context, SharedContext};
+use crate::images::blob::BlobError;
+use crate::images::target::{self, List, Location, S3, Target};
+use crate::setup::backup;
+use crate::{archive, replication};
+
+const POLL: Duration = Duration::from_millis(TICK_MS);
+/// Each backup reads so many of the target's older files, and replaces the damaged ones.
+const SAMPLED_FILES: usize = 4;
+
+pub async fn run(context: SharedContext) {
+    loop {
+        sleep(POLL).await;
+        let state = context.views.now();
+        let due = backup_schedule::current(&state).filter(|schedule| schedule.is_due(&state));
+        let (Some(term), Some(schedule)) = (leading_term(&context), due.cloned()) else {
+            continue;
+        };
+        let started_at = state.time;
+        let next_invoice = numbering::next(&state);
+        drop(state);
+        let result = tokio::select! {
+            () = until_deposed(&context, term) => continue,
+            () = until_changed(&context, schedule.revision) => continue,
+            result = back_up(&context, &schedule.plan, term) => result,
+        };
+        let problem = result.err().map(|error| describe(&schedule.plan, &error));
+        let attempt = Attempt {
+            started_at,
+            next_invoice,
+            problem: problem.unwrap_or_default(),
+        };
+        // A failure is logged, and the next round takes another backup.
+        propose(
+            &context,
+            term,
+            Command::RecordClusterBackup(schedule.revision, attempt),
+        )
+        .await
+        .ok();
+    }
+}
+
+async fn until_changed(context: &Context, revision: u64) {
+    let current =
+        || backup_schedule::current(&context.views.now()).map(|schedule| schedule.revision);
+    while current() == Some(revision) {
+        sleep(POLL).await;
+    }
+}
+
+/// The advice in a [`BlobError`] is about the image store, so it is left out.
+fn describe(plan: &Plan, error: &anyhow::Error) -> String {
+    let cause = match error.downcast_ref() {
+        Some(BlobError::Full(_)) => "it is full; enlarge it, or keep fewer backups".to_owned(),
+        Some(BlobError::Store(_)) => error.root_cause().to_string(),
+        _ if error.is::<object_store::Error>() => error.root_cause().to_string(),
+        _ => format!("{error:#}"),
+    };
+    format!("{}: {}", plan.target, cause.replace(char::is_control, " "))
+}
+
+fn open(context: &Context, plan: &Plan) -> anyhow::Result<Target> {
+    let location = Location::parse(&plan.target).map_err(anyhow::Error::msg)?;
+    let endpoint = plan.s3.as_ref().map(|s3| s3.endpoint.as_str());
+    // Another controller, with other directories, may have accepted the schedule.
+    location
+        .check_apart(endpoint, &context.config)
+        .map_err(anyhow::Error::msg)?;
+    let s3 = plan.s3.as_ref().map(|s3| {
+        let secret = context.secret.open_text(&s3.secret_sealed);
+        anyhow::Ok(S3 {
+            endpoint: s3.endpoint.clone(),
+            region: s3.region.clone(),
+            credentials: Credentials {
+                access_key_id: s3.access_key_id.clone(),
+                secret_access_key: secret.map_err(anyhow::Error::msg)?,
+            },
+        })
+    });
+    Target::open(
+        &location,
+        s3.transpose()?,
+        &context.secret.fingerprint(),
+        true,
+    )
+}
+
+async fn back_up(context: &Context, plan: &Plan, term: u64) -> anyhow::Result<()> {
+    let target = open(context, plan)?;
+    // This makes room if fewer backups are to be kept now.
+    if target.times_ms().await?.len() > plan.keep as usize {
+        target.expire(plan.keep as usize).await?;
+    }
+    // The first pass may take hours. The state is taken after it, so that it is fresh and little of
+    // what it refers to can be deleted before the second pass.
+    let early_files = intact_files(&context.views.now());
+    copy_missing(context, &target, early_files).await?;
+    let state = context.read().await?;
+    let files = intact_files(&state);
+    let time_ms = state.time.0;
+    let encoded = encode(context, State::clone(&state), term).await?;
+    drop(state);
+    copy_missing(context, &target, files.clone()).await?;
+    let sample = Vec::from_iter(files.choose_multiple(&mut rand::rng(), SAMPLED_FILES));
+    for file in sample {
+        if !target.is_intact(file).await? {
+            copy(context, &target, file).await?;
+        }
+    }
+    let state_file = archive::blob_of(&encoded);
+    let parts = futures::stream::iter([anyhow::Ok(encoded.into())]);
+    target::copy(&target.files, &state_file, parts).await?;
+    let list = List {
+        state: hex::encode(state_file.sha256),
+        files: files.iter().map(|file| hex::encode(file.sha256)).collect(),
+    };
+    target.complete(time_ms, &list).await?;
+    target.expire(plan.keep as usize).await
+}
+
+/// Damaged files are a problem of their own, and must not prevent all backups.
+fn intact_files(state: &State) -> Vec<Blob> {
+    let mut files = upload::stored(state);
+    files.retain(|file| !damage::is_marked(state, file));
+    files
+}
+
+/// Returns the state as the file that `cloudctl cluster backup` would write.
+async fn encode(context: &Context, state: State, term: u64) -> anyhow::Result<Vec<u8>> {
+    let mut archives = Vec::new();
+    let mut missing = 0;
+    for file in Vec::from_iter(state.archives.iter().map(|archive| archive.file.clone())) {
+        // `read` has logged the cause, and the check of stored files marks the file.
+        let bytes = archive::read(context, &file)
+            .await
+            .inspect_err(|_| missing += 1);
+        archives.push(bytes.unwrap_or_else(|_| backup::placeholder(&file)));
+    }
+    let cluster_id = context.config.cluster_id.clone();
+    let encoding = tokio::task::spawn_blocking(move || {
+        let (mut header, mut data) = backup::take(&state, &cluster_id, term);
+        header.missing_archive_files = missing;
+        backup::add_archive(&mut header, &mut data, &archives);
+        let mut writer = nube_proto::backup::Writer::new(Vec::new(), &header)?;
+        writer.write(&data)?;
+        writer.finish()
+    });
+    encoding.await?.context("encoding the state")
+}
+
+async fn copy_missing(context: &Context, target: &Target, files: Vec<Blob>) -> anyhow::Result<()> {
+    for file in target.files.missing(files).await? {
+        copy(context, target, &file).await?;
+    }
+    Ok(())
+}
+
+/// Succeeds also if the cluster has deleted the file meanwhile.
+async fn copy(context: &Context, target: &Target, file: &Blob) -> anyhow::Result<()> {
+    let copying = async {
+        let data = replication::read(context, &file.sha256, 0).await;
+        let data =
+            data.map_err(|error| anyhow!("the cluster cannot read its own file: {error}"))?;
+        target::copy(&target.files, file, data).await
+    };
+    match copying.await {
+        Err(_) if !upload::referred(&context.views.now()).contains(&file.sha256) => Ok(()),
+        result => result,
+    }
+}

@@ -1,0 +1,138 @@
+//! Where a restore reads from: a backup file, or the target of a schedule with its image files.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use futures::StreamExt;
+use nube_os::s3::Credentials;
+use nube_state::storage::upload;
+use nube_state::{Blob, State};
+
+use crate::auth::secret::Secret;
+use crate::config::{self, Config};
+use crate::images::blob::{BlobError, Blobs};
+use crate::images::target::{self, Location, S3, Target};
+use crate::setup::backup::{self, Backup};
+
+// No doc comment: clap would show it instead of the command's help.
+#[derive(Debug, Default, clap::Args)]
+pub struct TargetArgs {
+    /// `https://HOST[:PORT]` of the service that has the bucket.
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// The region that requests are signed for.
+    #[arg(long, value_name = "REGION", default_value_t = config::region_default())]
+    s3_region: String,
+    /// A file with `access_key_id` and `secret_access_key`. Default: the AWS variables.
+    #[arg(long, value_name = "FILE")]
+    s3_credentials: Option<PathBuf>,
+    /// Take the target's newest backup that is not newer than this Unix time in milliseconds.
+    #[arg(long, value_name = "MS")]
+    not_after_ms: Option<u64>,
+}
+
+pub struct Source {
+    pub backup: Backup,
+    /// It is `None` for a single file, which has no image files.
+    pub target: Option<Target>,
+}
+
+impl Source {
+    /// Reads and verifies the state. A target needs the cluster secret.
+    pub async fn open(
+        place: &Path,
+        secret: Option<&Path>,
+        args: &TargetArgs,
+    ) -> anyhow::Result<Self> {
+        let location = match place.to_str() {
+            Some(url) if url.starts_with("s3://") => {
+                Location::parse(url).map_err(anyhow::Error::msg)?
+            }
+            _ if place.is_dir() => Location::Directory(place.to_owned()),
+            _ => {
+                return Ok(Self {
+                    backup: backup::load(place)?,
+                    target: None,
+                });
+            }
+        };
+        let secret = Secret::load(secret.context("a target needs --cluster-secret")?)?;
+        let opened = Self::from_target(&location, &secret, args).await;
+        opened.with_context(|| location.to_string())
+    }
+
+    async fn from_target(
+        location: &Location,
+        secret: &Secret,
+        args: &TargetArgs,
+    ) -> anyhow::Result<Self> {
+        let s3 = args.s3_endpoint.as_ref().map(|endpoint| {
+            anyhow::Ok(S3 {
+                endpoint: endpoint.trim().trim_end_matches('/').to_owned(),
+                region: args.s3_region.clone(),
+                credentials: Credentials::load(args.s3_credentials.as_deref())?,
+            })
+        });
+        let target = Target::open(location, s3.transpose()?, &secret.fingerprint(), false)?;
+        let times_ms = target.times_ms().await?;
+        let oldest_ms = times_ms
+            .first()
+            .context("it has no backup of the cluster with this secret")?;
+        let describe = |time_ms: &u64| nube_billing::rfc3339(nube_types::TimestampMs(*time_ms));
+        let chosen_ms = times_ms
+            .iter()
+            .rfind(|time_ms| args.not_after_ms.is_none_or(|limit| **time_ms <= limit));
+        let chosen_ms = chosen_ms
+            .with_context(|| format!("its oldest backup is of {}", describe(oldest_ms)))?;
+        let backup = download(&target, *chosen_ms).await.with_context(|| {
+            format!(
+                "the backup of {} (--before takes an earlier one)",
+                describe(chosen_ms)
+            )
+        })?;
+        Ok(Self {
+            backup,
+            target: Some(target),
+        })
+    }
+}
+
+async fn download(target: &Target, time_ms: u64) -> anyhow::Result<Backup> {
+    let list = target.list(time_ms).await?;
+    let mut data = target.files.read(&target::digest(&list.state)?, 0).await?;
+    let mut file = tempfile::NamedTempFile::new()?;
+    while let Some(part) = data.next().await {
+        file.write_all(&part?)?;
+    }
+    backup::load(file.path())
+}
+
+/// Copies the state's files that a new controller lacks. Returns the number of those that are missing
+/// or damaged in the target, which the cluster then marks.
+pub async fn copy_files(target: &Target, state: &State, config: &Config) -> anyhow::Result<usize> {
+    let store = Blobs::open(config)?;
+    let missing = store.missing(upload::stored(state)).await?;
+    let mut left_bytes: u64 = missing.iter().map(|file| file.size_bytes).sum();
+    let mut lost = 0;
+    for file in &missing {
+        eprintln!("copying files: {} MiB left", left_bytes.div_ceil(1 << 20));
+        left_bytes -= file.size_bytes;
+        match copy(target, &store, file).await {
+            Err(error)
+                if matches!(
+                    error.downcast_ref(),
+                    Some(BlobError::Absent(_) | BlobError::Mismatch(_))
+                ) =>
+            {
+                lost += 1
+            }
+            copied => copied?,
+        }
+    }
+    Ok(lost)
+}
+
+async fn copy(target: &Target, store: &Blobs, file: &Blob) -> anyhow::Result<()> {
+    target::copy(store, file, target.files.read(&file.sha256, 0).await?).await
+}

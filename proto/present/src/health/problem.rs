@@ -1,0 +1,74 @@
+//! The leader's list of problems, by itself and among the checks of `doctor`.
+
+use nube_proto::v1::{Problem, ProblemSeverity};
+
+use super::{Check, Verdict, upkeep};
+use crate::text::{or_dash, time};
+use crate::view::{Fields, Tone, Value, View};
+
+fn verdict(problem: &Problem) -> Verdict {
+    match problem.severity() {
+        ProblemSeverity::Warning => Verdict::Warn,
+        ProblemSeverity::Failure | ProblemSeverity::Unspecified => Verdict::Fail,
+    }
+}
+
+impl From<&Problem> for Check {
+    fn from(problem: &Problem) -> Self {
+        Self {
+            area: "cell",
+            name: problem.name.clone(),
+            verdict: verdict(problem),
+            found: problem.cause.clone(),
+            todo: problem.next_step.clone(),
+            commands: problem.commands.clone(),
+            affected: problem.affected.clone(),
+            since_ms: problem.since_ms,
+        }
+    }
+}
+
+/// Returns whether a client that can list hosts, instances and the site repeats this check itself.
+fn is_repeated(name: &str) -> bool {
+    !upkeep::NAMES.contains(&name) && !name.starts_with("controller ")
+}
+
+/// Adds the leader's problems to a client's checks. Of a check that both run, the client's result
+/// counts, because it is newer.
+pub fn merge(checks: &mut Vec<Check>, problems: &[Problem]) {
+    for problem in problems {
+        match checks.iter_mut().find(|check| check.name == problem.name) {
+            Some(check) if check.verdict != Verdict::Ok => {
+                check.since_ms = problem.since_ms;
+                check.affected.clone_from(&problem.affected);
+            }
+            None if !is_repeated(&problem.name) => checks.push(problem.into()),
+            Some(_) | None => {}
+        }
+    }
+}
+
+impl View for Problem {
+    const NONE: &str = "no problems";
+
+    fn columns(&self, _: u64) -> Fields {
+        let severity = match verdict(self) {
+            Verdict::Warn => Value::new("warning", Tone::Warning),
+            Verdict::Ok | Verdict::Fail => Value::new("failure", Tone::Bad),
+        };
+        Fields::new("PROBLEM", &self.name)
+            .with("SEVERITY", severity)
+            .with("*SINCE", time(self.since_ms))
+            .with("AFFECTS", or_dash(&self.affected))
+            .with("/Cause", &self.cause)
+            .with("/Next step", &self.next_step)
+    }
+
+    fn footnote(&self) -> Option<String> {
+        // The step of a host's own problem begins with its cause.
+        Some(match self.next_step.starts_with(&self.cause) {
+            true => format!("{}: {}", self.name, self.next_step),
+            false => format!("{}: {}; {}", self.name, self.cause, self.next_step),
+        })
+    }
+}

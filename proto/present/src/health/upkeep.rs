@@ -1,0 +1,108 @@
+//! Checks of work that fails without a client that would notice: backups, stored files,
+//! certificates and messages. Only the leader has their facts. Performs no I/O.
+
+use nube_proto::v1::ClusterBackupSchedule;
+
+use super::{Check, named};
+use crate::text::{plural, time};
+
+const AREA: &str = "cell";
+const DISK_BACKUPS: &str = "disk backups";
+const DAMAGED_FILES: &str = "damaged files";
+const CLUSTER_BACKUPS: &str = "cluster backups";
+const WEBHOOKS: &str = "webhooks";
+const HEARTBEAT: &str = "heartbeat";
+pub const CA_CERTIFICATE: &str = "cluster's CA";
+pub const API_CERTIFICATE: &str = "API certificate";
+/// The names of all checks here.
+pub(super) const NAMES: [&str; 7] = [
+    DISK_BACKUPS,
+    DAMAGED_FILES,
+    CLUSTER_BACKUPS,
+    WEBHOOKS,
+    HEARTBEAT,
+    CA_CERTIFICATE,
+    API_CERTIFICATE,
+];
+/// Three weeks leave time to get a new certificate.
+const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
+
+/// Takes each failing schedule's disk, as `PROJECT/NAME`, and its problem.
+pub fn disk_backups(failing: &[(String, String)]) -> Option<Check> {
+    let (_, first_problem) = failing.first()?;
+    let found = format!(
+        "{} failing: {first_problem}",
+        plural(failing.len(), "schedule")
+    );
+    let todo = "`cloudctl backup schedules --project NAME` shows the causes";
+    let disks = named(failing.iter().map(|(disk, _)| disk.as_str()));
+    Some(Check::warn(AREA, DISK_BACKUPS, found, todo).affecting(disks))
+}
+
+/// Takes the number of damaged files, and the images and backups that need them.
+pub fn damaged_files(count: usize, users: &[String]) -> Option<Check> {
+    let found = format!(
+        "no controller has an intact copy of {}",
+        plural(count, "file")
+    );
+    let todo = "import the images again, and take new backups; or put the files back from a \
+                cluster backup";
+    let users = named(users.iter().map(String::as_str));
+    (count > 0).then(|| Check::fail(AREA, DAMAGED_FILES, found, todo).affecting(users))
+}
+
+pub fn cluster_backups(schedule: &ClusterBackupSchedule) -> Option<Check> {
+    if schedule.paused {
+        let todo = "unless this cluster is a trial, run `cloudctl cluster backup-schedule resume`";
+        return Some(Check::warn(
+            AREA,
+            CLUSTER_BACKUPS,
+            "paused since the restore",
+            todo,
+        ));
+    }
+    let newest = match schedule.last_backup_at_ms {
+        0 => "there is no complete backup".to_owned(),
+        at_ms => format!("the newest complete backup is of {}", time(at_ms)),
+    };
+    let todo = format!("{newest}; remove the cause, and the leader tries again within 10 minutes");
+    (!schedule.problem.is_empty())
+        .then(|| Check::fail(AREA, CLUSTER_BACKUPS, &schedule.problem, todo))
+}
+
+/// Returns a check if the certificate with this name has expired, or does so soon.
+pub fn certificate(name: &str, expires_at_ms: u64, now_ms: u64, todo: &str) -> Option<Check> {
+    let end = time(expires_at_ms);
+    match expires_at_ms.saturating_sub(now_ms) {
+        0 => Some(Check::fail(AREA, name, format!("expired at {end}"), todo)),
+        1..CERTIFICATE_WARNING_MS => {
+            Some(Check::warn(AREA, name, format!("expires at {end}"), todo))
+        }
+        _ => None,
+    }
+}
+
+/// Takes the name and the last error of each of the cluster's webhooks that has undelivered messages.
+pub fn webhooks(failing: &[(String, String)]) -> Option<Check> {
+    let (_, first_error) = failing.first()?;
+    let names = named(failing.iter().map(|(name, _)| name.as_str()));
+    let todo = "repair the receiver, or delete the webhook; see `cloudctl webhook list`";
+    Some(Check::warn(
+        AREA,
+        WEBHOOKS,
+        format!("{names}: {first_error}"),
+        todo,
+    ))
+}
+
+pub fn heartbeat(is_paused: bool, error: Option<&str>) -> Option<Check> {
+    let (found, todo) = match (is_paused, error) {
+        (true, _) => (
+            "paused since the restore",
+            "unless this cluster is a trial, set the URL again with `cloudctl site set --heartbeat`",
+        ),
+        (false, Some(error)) => (error, "check the URL, and the leader's way to it"),
+        (false, None) => return None,
+    };
+    Some(Check::warn(AREA, HEARTBEAT, found, todo))
+}

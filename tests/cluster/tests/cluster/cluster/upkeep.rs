@@ -1,0 +1,188 @@
+//! Problems, the heartbeat, maintenance, rolls and a controller's address, on simulated hosts.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+use anyhow::{Context, Result, ensure};
+use nube_harness::storage::{host_of, text};
+use nube_harness::{Cloud, Cloudctl, Size};
+
+use crate::changes::{await_version, column, ctl, json, refused_for, up};
+
+const HOSTS: [&str; 2] = ["node-1", "node-2"];
+
+#[test]
+#[ignore = "CI"]
+fn a_cluster_lists_its_problems_and_does_its_chores() -> Result<()> {
+    let cloud = &up(&["a", "a"])?;
+    await_version(cloud, 3)?;
+    for host in HOSTS {
+        ctl(
+            cloud,
+            &format!("launch micro --node {host} --name on-{host} --wait running"),
+        )?;
+    }
+    the_leader_calls_the_heartbeat(cloud)?;
+    a_roll_stops_at_a_failure_and_resumes(cloud)?;
+    backups_expire_and_a_bad_target_is_a_problem(cloud)?;
+    a_dead_host_is_a_problem(cloud)?;
+    cloud.verify_bill()
+}
+
+fn the_leader_calls_the_heartbeat(cloud: &Cloud) -> Result<()> {
+    let service = TcpListener::bind("127.0.0.1:0")?;
+    service.set_nonblocking(true)?;
+    let shown = ctl(
+        cloud,
+        &format!(
+            "site set --heartbeat http://{}/ping/token",
+            service.local_addr()?
+        ),
+    )?;
+    ensure!(
+        shown.contains("127.0.0.1") && !shown.contains("token"),
+        "{shown}"
+    );
+    let (mut call, _) = cloud.until("the leader calls", || Ok(service.accept()?))?;
+    let request = BufReader::new(&call)
+        .lines()
+        .next()
+        .context("a request")??;
+    assert_eq!(request, "GET /ping/token HTTP/1.1");
+    call.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
+    cloud.ctl(&["site", "set", "--heartbeat", ""]).map(drop)
+}
+
+fn a_roll_stops_at_a_failure_and_resumes(cloud: &Cloud) -> Result<()> {
+    let log = cloud.scratch().join("rolled");
+    let permit = cloud.scratch().join("permit");
+    let command = format!(
+        "echo {{}} >>{}; test {{}} = node-1 -o -e {}",
+        log.display(),
+        permit.display()
+    );
+    let roll = [
+        "cluster", "roll", "--node", "node-1", "--node", "node-2", "--", "sh", "-c", &command,
+    ];
+    refused_for(cloud, "cluster roll -- true", 2, "has no `{}`")?;
+    let said = cloud.try_ctl(&roll)?.refused(1)?;
+    ensure!(said.contains("the command for node-2 failed"), "{said}");
+    assert_eq!(host_of(cloud, "on-node-2")?, "node-1");
+    ensure!(
+        ctl(cloud, "node list")?.contains("maintenance"),
+        "node-2 is open"
+    );
+
+    fs::write(permit, "")?;
+    cloud.ctl(&roll)?;
+    assert_eq!(fs::read_to_string(log)?, "node-1\nnode-2\nnode-2\n");
+    for host in HOSTS {
+        assert_eq!(host_of(cloud, &format!("on-{host}"))?, host);
+    }
+    Ok(())
+}
+
+fn await_problem(cloud: &Cloud, name: &str) -> Result<serde_json::Value> {
+    cloud.until(&format!("`{name}` is listed"), || {
+        let status = json(cloud, "status")?;
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        let problem = problems.find(|problem| problem["name"] == name);
+        problem
+            .cloned()
+            .with_context(|| status["problems"].to_string())
+    })
+}
+
+fn backups_expire_and_a_bad_target_is_a_problem(cloud: &Cloud) -> Result<()> {
+    let set = "cluster backup-schedule set";
+    let images = cloud.dir().join("images");
+    refused_for(
+        cloud,
+        &format!("{set} {}", images.display()),
+        1,
+        "the cluster's own files",
+    )?;
+    refused_for(
+        cloud,
+        &format!("{set} /dev/null/backups"),
+        1,
+        "the backup failed",
+    )?;
+    await_problem(cloud, "cluster backups")?;
+
+    let target = cloud.scratch().join("backups");
+    for _ in 0..3 {
+        ctl(cloud, &format!("{set} {} --keep 2", target.display()))?;
+    }
+    let own = fs::read_dir(&target)?
+        .next()
+        .context("a directory")??
+        .path();
+    assert_eq!(fs::read_dir(own.join("backups"))?.count(), 2);
+    // The image has three files, and each backup has one for its state.
+    assert_eq!(fs::read_dir(own.join("sha256"))?.count(), 3 + 2);
+    Ok(())
+}
+
+fn a_dead_host_is_a_problem(cloud: &Cloud) -> Result<()> {
+    cloud.process("node-2")?.kill()?;
+    let problem = await_problem(cloud, "host node-2")?;
+    assert_eq!(problem["affected"], "default/on-node-2");
+    ensure!(
+        text(&problem, "next_step")?.contains("node recover node-2"),
+        "{problem}"
+    );
+    let doctor = cloud.try_ctl(&["doctor"])?;
+    ensure!(
+        doctor.code == Some(1) && doctor.out.contains("affects default/on-node-2"),
+        "{doctor:?}"
+    );
+    refused_for(cloud, "cluster roll -- echo {}", 1, "node-2 is down")?;
+    cloud.start()?;
+    cloud.until("the host is no problem", || {
+        let status = json(cloud, "status")?;
+        let names = column(&status["problems"], "name");
+        ensure!(
+            !names.contains(&"host node-2") && !names.contains(&"cluster backups"),
+            "{names:?}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "suite cluster"]
+fn the_only_controller_moves_to_another_port() -> Result<()> {
+    let cloud = &Cloud::up(Size {
+        controllers: 1,
+        nodes: 1,
+    })?;
+    cloud.simulate("node-1")?;
+    let old = format!(":{}", cloud.base_port());
+    let new = format!(":{}", cloud.base_port() + 1);
+    let member = json(cloud, "cluster members")?["members"][0].take();
+    let address = text(&member, "address")?.replace(&old, &new);
+    let agent_address = text(&member, "agent_address")?.replace(&old, &new);
+    refused_for(cloud, "cluster set-address 1 no-port", 1, "address")?;
+    ctl(
+        cloud,
+        &format!("cluster set-address 1 {address} --agent-address {agent_address}"),
+    )?;
+    let stored = cloud.dir().join("node-1/data/journal/controllers");
+    cloud.until("the agent knows the address", || {
+        ensure!(
+            fs::read_to_string(&stored)? == agent_address,
+            "it has the old one"
+        );
+        Ok(())
+    })?;
+
+    cloud.process("controller-1")?.terminate()?;
+    for name in ["controller-1/controller.toml", "client.toml"] {
+        let file = cloud.dir().join(name);
+        fs::write(&file, fs::read_to_string(&file)?.replace(&old, &new))?;
+    }
+    cloud.start()?;
+    ctl(cloud, "launch micro --wait running").map(drop)
+}
