@@ -48,7 +48,9 @@ pub fn roll_reboots(first: &Host, second: &mut Host) -> Result<()> {
 pub fn cluster_is_restored(first: &Host, second: &Host, address: &str) -> Result<()> {
     let processes = || second.run("cat /sys/fs/cgroup/nube/*/*/cgroup.procs | head -n 1");
     let before = processes()?;
-    first.run(&format!("cloudctl cluster backup-schedule set {TARGET}"))?;
+    first.run(&format!(
+        "install -d -o nube -m 700 {TARGET}; cloudctl cluster backup-schedule set {TARGET}"
+    ))?;
     first.run(
         "cd /var/lib/nube; cp controller/cluster.secret /srv; systemctl stop cloud-controller
          rm -r controller pki client.toml images",

@@ -112,6 +112,7 @@ fn backups_expire_and_a_bad_target_is_a_problem(cloud: &Cloud) -> Result<()> {
     await_problem(cloud, "cluster backups")?;
 
     let target = cloud.scratch().join("backups");
+    fs::create_dir(&target)?;
     for _ in 0..3 {
         ctl(cloud, &format!("{set} {} --keep 2", target.display()))?;
     }

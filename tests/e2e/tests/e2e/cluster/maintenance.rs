@@ -49,7 +49,7 @@ fn a_roll_restarts_no_vm_keeps_their_spread_and_fails_no_call() -> Result<()> {
         let caller = scope.spawn(|| {
             let mut calls = 0;
             while !is_over.load(Ordering::Relaxed) {
-                ctl(cloud, &format!("label on-node-1 call={calls}"))?;
+                ctl(cloud, &format!("label instance on-node-1 call={calls}"))?;
                 calls += 1;
                 std::thread::sleep(Duration::from_millis(300));
             }

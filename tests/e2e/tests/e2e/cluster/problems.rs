@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nube_e2e::{configure_agent, containers, ctl, launch_container};
 use nube_harness::storage::{as_root, host_of, text};
-use nube_harness::{Cloud, Cloudctl, Scratch, Size, eventually, on_node, shell};
+use nube_harness::{Cloud, Cloudctl, Scratch, Size, eventually, on_node, shell, shim_of};
 use serde_json::Value;
 
 use crate::site::site::mailbox::Mailbox;
@@ -37,13 +37,12 @@ fn await_end(cloud: &Cloud, name: &str) -> Result<()> {
 #[test]
 #[ignore = "suite cluster"]
 fn the_operator_and_each_affected_tenant_get_one_mail_at_each_end_of_an_outage() -> Result<()> {
-    let cloud = &Cloud::up(Size {
+    let cloud = &Cloud::up_bare(Size {
         controllers: 3,
         nodes: 2,
     })?;
-    for host in ["node-1", "node-2"] {
-        cloud.simulate(host)?;
-    }
+    cloud.import("micro-container")?;
+    let mut guests = Vec::new();
     let mailbox = Mailbox::start()?;
     ctl(
         cloud,
@@ -55,7 +54,10 @@ fn the_operator_and_each_affected_tenant_get_one_mail_at_each_end_of_an_outage()
         ("spared", &["node-1"]),
     ] {
         ctl(cloud, &format!("project create {project}"))?;
-        ctl(cloud, &format!("image share micro --with {project}"))?;
+        ctl(
+            cloud,
+            &format!("image share micro-container --with {project}"),
+        )?;
         ctl(cloud, &format!("--project {project} ssh-key generate me"))?;
         cloud.ctl(&[
             "--project",
@@ -70,12 +72,14 @@ fn the_operator_and_each_affected_tenant_get_one_mail_at_each_end_of_an_outage()
             &format!("{project}@example.com"),
         ])?;
         for (number, host) in hosts.iter().enumerate() {
-            ctl(
-                cloud,
-                &format!(
-                    "--project {project} launch default/micro --node {host} --name web-{number} --wait running"
-                ),
-            )?;
+            let launch = format!(
+                "--project {project} launch default/micro-container --node {host} --name web-{number}"
+            );
+            ctl(cloud, &launch)?;
+            let shown = cloud.json(&["--project", project, "show", &format!("web-{number}")])?;
+            if *host == "node-2" {
+                guests.push(shim_of(&text(&shown, "id")?)?);
+            }
         }
     }
     let await_mail = |count: usize| {
@@ -100,6 +104,7 @@ fn the_operator_and_each_affected_tenant_get_one_mail_at_each_end_of_an_outage()
     };
 
     cloud.process("node-2")?.kill()?;
+    guests.iter().try_for_each(|guest| guest.kill())?;
     await_mail(1)?;
     let letter = mailbox.wait(OPERATOR, "host node-2")?.body;
     ensure!(
@@ -240,18 +245,13 @@ fn hosts_that_reach_only_the_controllers_are_a_problem() -> Result<()> {
 fn a_container_whose_disk_became_read_only_fails_with_advice() -> Result<()> {
     let scratch = Scratch::make("4G")?;
     let cloud = &with_own_disk(&scratch, 1)?;
-    let shim = nube_harness::shim_of(&text(&launch_container(cloud, "box", &[])?, "id")?)?;
+    launch_container(cloud, "box", &[])?;
     as_root(cloud, "box", "echo kept >/srv/file; sync")?;
     let filler = scratch.fill(0)?;
+    // A loop device writes as root, which may use the reserved blocks too.
+    shell(&format!("cat /dev/zero >>{} || true", filler.display()))?;
     // The writes fail, which is the point.
     as_root(cloud, "box", "for n in $(seq 200); do mkdir /srv/$n; head -c 100000 /dev/urandom >/srv/$n/f; sync; done 2>/dev/null; true").ok();
-    println!(
-        "{}",
-        shell(&format!(
-            "grep ext4 /proc/{}/mountinfo; dmesg | tail",
-            shim.pid
-        ))?
-    );
     std::fs::remove_file(filler)?;
     let failed = cloud.wait_state("box", "INSTANCE_STATE_FAILED")?;
     let reason = text(&failed, "reason")?;

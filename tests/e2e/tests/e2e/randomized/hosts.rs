@@ -55,6 +55,8 @@ pub fn maintain(world: &mut World) -> Result<Played> {
 /// Has the cluster back itself up once, with all files that it has now.
 pub fn back_up_cluster(world: &mut World) -> Result<Played> {
     let target = world.file("cluster-backups");
+    world.comment(&format!("mkdir -p {target}"));
+    std::fs::create_dir_all(&target)?;
     world.admin(&format!("cluster backup-schedule set {target} --keep 1"))?;
     world
         .admin("cluster backup-schedule remove")
