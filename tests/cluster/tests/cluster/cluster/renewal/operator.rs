@@ -134,3 +134,39 @@ fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyho
         revocation_ends_copies(&restored)
     })
 }
+
+#[test]
+#[ignore = "suite cluster"]
+fn commands_that_run_at_once_renew_a_due_certificate_and_keep_a_fresh_one() -> anyhow::Result<()> {
+    use rcgen::{CertificateParams, Issuer, KeyPair, SanType, date_time_ymd};
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    let cloud = Cloud::up_bare(SIZE)?;
+    let pki = cloud.dir().join("pki");
+    let read = |name| std::fs::read_to_string(pki.join(name));
+    let cluster = nube_harness::storage::text(&cloud.json(&["cluster", "status"])?, "id")?;
+    let ca = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
+    let now = date_time_ymd(1970, 1, 1) + std::time::UNIX_EPOCH.elapsed()?;
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = vec![SanType::URI(
+        format!("nube://{cluster}/operator/admin").try_into()?,
+    )];
+    params.not_before = now - 300 * DAY;
+    params.not_after = now + 97 * DAY;
+    let key = KeyPair::generate()?;
+    let due = params.signed_by(&key, &ca)?.pem();
+    std::fs::write(pki.join("operator.pem"), &due)?;
+    std::fs::write(pki.join("operator.key"), key.serialize_pem())?;
+
+    std::thread::scope(|scope| {
+        let commands = [(); 4].map(|()| scope.spawn(|| cloud.ctl(&["node", "list"])));
+        commands
+            .into_iter()
+            .try_for_each(|command| command.join().expect("no panic").map(drop))
+    })?;
+    let renewed = read("operator.pem")?;
+    assert_ne!(renewed, due);
+    cloud.ctl(&["node", "list"])?;
+    assert_eq!(read("operator.pem")?, renewed);
+    Ok(())
+}
