@@ -175,6 +175,14 @@ impl Cloud {
         run(&mut command)
     }
 
+    /// Writes an executable shell script to the scratch directory, and returns its path.
+    pub fn script(&self, name: &str, lines: &str) -> anyhow::Result<String> {
+        let path = self.scratch().join(name);
+        fs::write(&path, format!("#!/bin/sh\n{lines}\n"))?;
+        fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        Ok(path.display().to_string())
+    }
+
     /// Runs `cloud-controller`.
     pub fn controller(&self, args: &[&str]) -> anyhow::Result<Finished> {
         run(Command::new(bin("cloud-controller")?).args(args))

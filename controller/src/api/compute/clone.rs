@@ -144,11 +144,10 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         public_ipv6,
         behavior,
         sleep,
-        // Kept by `request`, as far as its rules allow.
+        // Kept by `request` as far as its rules allow, with the copy of the disk, or with the type.
         project: _,
         ssh_keys: _,
         user_data_sealed: _,
-        // Kept with the copy of the disk, or with the type.
         image: _,
         pinned: _,
         media: _,

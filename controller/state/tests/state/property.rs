@@ -263,6 +263,10 @@ fn is_internal(command: &Command) -> bool {
     matches!(
         command,
         Command::InitCluster(_)
+            | Command::ChangeProblems(..)
+            | Command::SetNodeImpairment(..)
+            | Command::ReleaseStarts(_)
+            | Command::RecordClusterBackup(..)
             | Command::Tick(_)
             | Command::RegisterNode(_)
             | Command::SetNodeReachable(_)

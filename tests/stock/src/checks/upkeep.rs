@@ -21,7 +21,7 @@ pub fn launch_on_second_host(first: &Host) -> Result<()> {
 pub fn roll_reboots(first: &Host, second: &mut Host) -> Result<()> {
     first.run(
         "systemd-run --unit roll --remain-after-exit --setenv HOME=$HOME \
-         cloudctl cluster roll --reboot --node h2 -- sh -c 'touch /run/reboot-{}; exit 255'",
+         cloudctl cluster roll --reboot --node h2 -- touch /run/reboot-{}",
     )?;
     first.wait_for("test -e /run/reboot-h2")?;
     ensure!(

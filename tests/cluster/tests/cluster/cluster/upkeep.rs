@@ -57,13 +57,14 @@ fn the_leader_calls_the_heartbeat(cloud: &Cloud) -> Result<()> {
 fn a_roll_stops_at_a_failure_and_resumes(cloud: &Cloud) -> Result<()> {
     let log = cloud.scratch().join("rolled");
     let permit = cloud.scratch().join("permit");
-    let command = format!(
-        "echo {{}} >>{}; test {{}} = node-1 -o -e {}",
+    let script = format!(
+        "echo $1 >>{}; test $1 = node-1 -o -e {}",
         log.display(),
         permit.display()
     );
+    let program = cloud.script("roll", &script)?;
     let roll = [
-        "cluster", "roll", "--node", "node-1", "--node", "node-2", "--", "sh", "-c", &command,
+        "cluster", "roll", "--node", "node-1", "--node", "node-2", "--", &program, "{}",
     ];
     refused_for(cloud, "cluster roll -- true", 2, "has no `{}`")?;
     let said = cloud.try_ctl(&roll)?.refused(1)?;

@@ -24,15 +24,15 @@ fn a_roll_restarts_no_vm_keeps_their_spread_and_fails_no_call() -> Result<()> {
         boot_ids.push(cloud.ssh(&format!("on-{host}"), &[BOOT_ID])?);
     }
     // The command checks that the host is empty, and restarts its agent and one controller.
-    let program = cloud
+    let binary = cloud
         .command(&[])?
         .get_program()
         .to_string_lossy()
         .into_owned();
     let dir = cloud.dir().display().to_string();
-    let cloudctl = format!("{program} --dir {dir}");
-    let command = format!(
-        "set -e; host={{}}
+    let cloudctl = format!("{binary} --dir {dir}");
+    let script = format!(
+        "set -e; host=$1
          test -z \"$({cloudctl} list -o json | grep '\"node_name\": *\"'$host)\"
          for member in $host controller-${{host#node-}}; do
              pid=$(cut -d' ' -f1 {dir}/$member/pid); kill $pid
@@ -42,7 +42,8 @@ fn a_roll_restarts_no_vm_keeps_their_spread_and_fails_no_call() -> Result<()> {
     );
     let mut roll = vec!["cluster", "roll"];
     roll.extend(HOSTS.iter().flat_map(|host| ["--node", host]));
-    roll.extend(["--", "sh", "-c", &command]);
+    let program = cloud.script("roll", &script)?;
+    roll.extend(["--", &program, "{}"]);
 
     let is_over = AtomicBool::new(false);
     let calls = std::thread::scope(|scope| {
