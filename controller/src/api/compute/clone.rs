@@ -122,11 +122,15 @@ fn request(
     })
 }
 
-/// Leaves out the labels that describe the source for the EC2 endpoint, such as its reservation.
-fn inherited_labels(labels: &nube_types::Labels) -> nube_types::Labels {
+/// Adds the labels, except those that describe the source for the EC2 endpoint, such as its
+/// reservation.
+fn with_labels(
+    request: v1::LaunchInstancesRequest,
+    labels: &nube_types::Labels,
+) -> v1::LaunchInstancesRequest {
     let mut labels = labels.clone();
     labels.retain(|key, _| !key.starts_with(nube_types::label::AWS_PREFIX));
-    labels
+    v1::LaunchInstancesRequest { labels, ..request }
 }
 
 /// What a clone takes over as it is. Each field is named, so that a new one needs a decision here.
@@ -144,10 +148,11 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         public_ipv6,
         behavior,
         sleep,
-        // Kept by `request` as far as its rules allow, with the copy of the disk, or with the type.
+        // Kept by `request`, as far as its rules allow.
         project: _,
         ssh_keys: _,
         user_data_sealed: _,
+        // Kept with the copy of the disk, or with the type.
         image: _,
         pinned: _,
         media: _,
@@ -193,7 +198,6 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
     v1::LaunchInstancesRequest {
         instance_type: instance_type.clone(),
         network: network.to_string(),
-        labels: inherited_labels(labels),
         on_host_failure: convert::host_failure(*on_host_failure).into(),
         restore_delay_seconds: failover.map_or(0, |failover| failover.delay_s),
         start_priority: start_priority.unwrap_or_default(),
@@ -202,7 +206,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         behavior: convert::inherited_behavior(*behavior),
         sleep_policy: sleep.as_ref().map(|sleep| sleep.policy.clone().into()),
         without_public_ipv6: public_ipv6.is_none(),
-        ..constraints(needs)
+        ..with_labels(constraints(needs), labels)
     }
 }
 
