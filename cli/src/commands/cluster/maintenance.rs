@@ -24,7 +24,7 @@ use crate::output::table::list;
   cloudctl node maintain h2
   cloudctl node maintain h2 --done")]
 pub struct Maintain {
-    /// Name or id.
+    /// Name or id of the node, from `cloudctl node list`.
     #[arg(add = complete::names("node"))]
     pub node: String,
     /// End the maintenance, and move back what the node had.

@@ -5,7 +5,7 @@ use nube_types::{ProjectId, RequestId, TimestampMs};
 
 use super::Command;
 
-/// One log entry.
+/// A log entry carries its time and its caller, so that every replica applies the same values.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Envelope {
     /// `None` for the control plane's own commands, which are idempotent.
