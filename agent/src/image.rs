@@ -41,6 +41,9 @@ pub trait BlobSource: Send + Sync + 'static {
         sha256: &str,
         offset_bytes: u64,
     ) -> impl Future<Output = Result<BlobStream, String>> + Send;
+
+    /// Prefers another source from now on, because the current one has sent damaged data.
+    fn switch(&self) {}
 }
 
 /// The reconciler's interface to the cache.

@@ -47,6 +47,9 @@ pub trait Sources: Send + Sync + 'static {
         &self,
         sha256: &str,
     ) -> Result<Pin<Box<dyn futures::Stream<Item = Result<Bytes, String>> + Send>>, String>;
+
+    /// Prefers another controller's copies from now on, because a file was damaged.
+    fn switch_controller(&self) {}
 }
 
 /// A disk that can be backed up.

@@ -73,6 +73,10 @@ impl<S: BlobSource> Sources for Cache<S> {
     async fn blob(&self, sha256: &str) -> Result<BlobStream, String> {
         self.source.open(sha256, 0).await
     }
+
+    fn switch_controller(&self) {
+        self.source.switch();
+    }
 }
 
 fn no_space(error: io::Error, bytes: u64) -> io::Error {

@@ -101,6 +101,7 @@ impl<S: BlobSource> Cache<S> {
         if digest != wanted.sha256 {
             // Start over next time: any byte may be the wrong one.
             fs::remove_file(part)?;
+            self.source.switch();
             return Err(corrupt(wanted, "the download has the wrong digest"));
         }
         if let Err(error) = inspect(wanted, part) {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
 use nube_proto::agent::v1::FetchBlobRequest;
@@ -17,6 +18,8 @@ use crate::image::{BlobSource, BlobStream};
 #[derive(Clone, Default)]
 pub struct Controllers {
     channels: Arc<watch::Sender<BTreeMap<LinkId, Channel>>>,
+    /// How often a file has arrived damaged. Each time, the next controller is asked first.
+    switches: Arc<AtomicUsize>,
 }
 
 impl Controllers {
@@ -61,7 +64,10 @@ fn listed(channels: &BTreeMap<LinkId, Channel>) -> Vec<(LinkId, Channel)> {
 impl BlobSource for Controllers {
     async fn open(&self, sha256: &str, offset_bytes: u64) -> Result<BlobStream, String> {
         let mut last = "no controller is connected".to_owned();
-        for (link, channel) in self.connected().await {
+        let mut controllers = self.connected().await;
+        let first = self.switches.load(Ordering::Relaxed) % controllers.len().max(1);
+        controllers.rotate_left(first);
+        for (link, channel) in controllers {
             let request = FetchBlobRequest {
                 sha256: sha256.to_owned(),
                 offset_bytes,
@@ -80,5 +86,9 @@ impl BlobSource for Controllers {
             }
         }
         Err(last)
+    }
+
+    fn switch(&self) {
+        self.switches.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use nube_proto::agent::v1::{BackupIndex, BackupPack, PackedChunk};
 use nube_proto::v1::Blob;
+use nube_types::limits::MEMBERS_MAX;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use sha2::{Digest, Sha256};
@@ -60,6 +61,23 @@ async fn open(sources: &dyn Sources, file: &Blob) -> io::Result<impl AsyncRead +
     Ok(StreamReader::new(stream.map_err(io::Error::other)).take(file.size_bytes))
 }
 
+/// Repeats `read` with each controller's copy, for as long as it finds damage.
+async fn with_any_copy<T, Reading: Future<Output = io::Result<T>>>(
+    sources: &dyn Sources,
+    read: impl Fn() -> Reading,
+) -> io::Result<T> {
+    for _ in 1..MEMBERS_MAX {
+        match read().await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::warn!(%error, "trying another controller's copy");
+                sources.switch_controller();
+            }
+            result => return result,
+        }
+    }
+    read().await
+}
+
 /// Writes the packed disk of a container's snapshot to `to`, and verifies its digest.
 pub async fn unpack_layer(
     sources: &dyn Sources,
@@ -80,11 +98,18 @@ pub async fn unpack_layer(
     });
     match unpacking.await? == layer.sha256 {
         true => Ok(()),
-        false => Err(io::Error::other("the snapshot's file is damaged")),
+        false => {
+            sources.switch_controller();
+            Err(io::Error::other("the snapshot's file is damaged"))
+        }
     }
 }
 
 pub async fn read_index(sources: &dyn Sources, file: &Blob) -> io::Result<BackupIndex> {
+    with_any_copy(sources, || read_index_once(sources, file)).await
+}
+
+async fn read_index_once(sources: &dyn Sources, file: &Blob) -> io::Result<BackupIndex> {
     let mut bytes = Vec::new();
     open(sources, file)
         .await?
@@ -108,34 +133,42 @@ pub async fn write_packs(
     packs: Vec<BackupPack>,
     disk: &Arc<File>,
 ) -> io::Result<()> {
+    for pack in &packs {
+        with_any_copy(sources, || write_pack(sources, pack, disk)).await?;
+    }
+    Ok(())
+}
+
+async fn write_pack(sources: &dyn Sources, pack: &BackupPack, disk: &Arc<File>) -> io::Result<()> {
     let length = disk.metadata()?.len();
+    let file = pack
+        .file
+        .as_ref()
+        .ok_or_else(|| damaged("its index is malformed"))?;
+    let mut reader = open(sources, file).await?;
     let mut writes = JoinSet::new();
-    for pack in packs {
-        let file = pack.file.ok_or_else(|| damaged("its index is malformed"))?;
-        let mut reader = open(sources, &file).await?;
-        for (number, chunk) in (1..).zip(pack.chunks) {
-            let mut stored = vec![0; (chunk.stored_bytes as usize).min(2 * CHUNK_BYTES)];
-            reader
-                .read_exact(&mut stored)
-                .await
-                .map_err(|error| match error.kind() {
-                    io::ErrorKind::UnexpectedEof => damaged("a file was cut short"),
-                    _ => error,
-                })?;
-            if writes.len() == WRITES_AT_ONCE
-                && let Some(written) = writes.join_next().await
-            {
-                written??;
-            }
-            let disk = Arc::clone(disk);
-            writes.spawn_blocking(move || {
-                write(&disk, length, &chunk, &stored)?;
-                match number % CHUNKS_PER_SYNC {
-                    0 => disk.sync_data(),
-                    _ => Ok(()),
-                }
-            });
+    for (number, chunk) in (1..).zip(pack.chunks.iter().cloned()) {
+        let mut stored = vec![0; (chunk.stored_bytes as usize).min(2 * CHUNK_BYTES)];
+        reader
+            .read_exact(&mut stored)
+            .await
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => damaged("a file was cut short"),
+                _ => error,
+            })?;
+        if writes.len() == WRITES_AT_ONCE
+            && let Some(written) = writes.join_next().await
+        {
+            written??;
         }
+        let disk = Arc::clone(disk);
+        writes.spawn_blocking(move || {
+            write(&disk, length, &chunk, &stored)?;
+            match number % CHUNKS_PER_SYNC {
+                0 => disk.sync_data(),
+                _ => Ok(()),
+            }
+        });
     }
     while let Some(written) = writes.join_next().await {
         written??;

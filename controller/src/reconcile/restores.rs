@@ -23,7 +23,7 @@ use super::replace::Avoid;
 use super::{leading_term, propose};
 use crate::context::{Context, SharedContext};
 use crate::placement;
-use crate::replication::check::{self, Speed};
+use crate::replication::check;
 
 const EVERY: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
@@ -296,7 +296,7 @@ async fn check_files(
     let mut done_bytes = 0;
     let mut reported_at = Instant::now();
     for file in files {
-        if check::verify(context, file, Speed::Full).await?.is_some() {
+        if check::verify_one_copy(context, file).await?.is_some() {
             return Ok(false);
         }
         done_bytes += file.size_bytes;

@@ -145,7 +145,21 @@ pub async fn verify(
         repair_own(context, file, speed),
         repair_others(context, file, speed)
     );
-    let damage = damage?;
+    update_mark(context, file, damage?).await
+}
+
+/// Like [`verify`], but reads only this controller's copy if that is intact. One is enough for a
+/// restore, because a host that receives damaged data turns to another controller.
+pub async fn verify_one_copy(context: &Context, file: &Blob) -> Result<Option<String>, Status> {
+    let damage = repair_own(context, file, Speed::Full).await?;
+    update_mark(context, file, damage).await
+}
+
+async fn update_mark(
+    context: &Context,
+    file: &Blob,
+    damage: Option<String>,
+) -> Result<Option<String>, Status> {
     let state = context.views.now();
     if version::current(&state) < version::V3 || damage::is_marked(&state, file) == damage.is_some()
     {

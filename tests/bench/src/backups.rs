@@ -115,6 +115,14 @@ fn back_up(lab: &mut Lab, name: &str, rounds: u64) -> anyhow::Result<Rounds> {
 fn restore(lab: &Lab, name: &str, volume: &Path, rounds: u64) -> anyhow::Result<Measurement> {
     ctl(lab, &format!("stop {name} --wait"))?;
     ctl(lab, &format!("backup create {name} --all-disks"))?;
+    // The last controller may still be receiving the backup.
+    for backup in lab.json(&["backup", "list"])?["backups"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
+        ctl(lab, &format!("backup verify {}", text(backup, "id")?))?;
+    }
     let packed = lab.scratch().join("data.zst");
     let unpacked = lab.scratch().join("data");
     finish(
@@ -147,21 +155,35 @@ fn restore(lab: &Lab, name: &str, volume: &Path, rounds: u64) -> anyhow::Result<
         .note("Only Nube checks the stored files first, and syncs the result."))
 }
 
+fn prepare(lab: &Lab) -> anyhow::Result<()> {
+    let image = micro_image()?;
+    lab.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+    ctl(lab, "ssh-key generate me")?;
+    ctl(
+        lab,
+        &format!("node overcommit {} --disk 1000", lab.hosts()[0]),
+    )
+    .map(drop)
+}
+
+pub fn run_restore(quick: bool) -> anyhow::Result<Vec<Measurement>> {
+    let rounds = if quick { 3 } else { 7 };
+    let mut measurements = Vec::new();
+    lab::within(PLAN, |lab| {
+        prepare(lab)?;
+        let volume = launch(lab, "small", 1 << 10)?;
+        measurements.push(restore(lab, "small", &volume, rounds)?);
+        Ok(())
+    })?;
+    Ok(measurements)
+}
+
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let rounds = if quick { 3 } else { 7 };
     let mut measurements = Vec::new();
     lab::within(PLAN, |lab| {
-        lab.ctl(&[
-            "image",
-            "import",
-            micro_image()?.to_str().context("a UTF-8 path")?,
-        ])?;
-        ctl(lab, "ssh-key generate me")?;
-        ctl(
-            lab,
-            &format!("node overcommit {} --disk 1000", lab.hosts()[0]),
-        )?;
-        let volume = launch(lab, "small", 1 << 10)?;
+        prepare(lab)?;
+        launch(lab, "small", 1 << 10)?;
         let small = back_up(lab, "small", rounds)?;
         measurements.extend([
             Measurement::alone(
@@ -178,7 +200,6 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
                 &[small.first_s],
             )?
             .aim(Aim::AtMost(0.1)),
-            restore(lab, "small", &volume, rounds)?,
         ]);
         launch(lab, "large", 10 << 10)?;
         let large = back_up(lab, "large", rounds)?;

@@ -1084,24 +1084,14 @@ fn damaged_snapshots_never_panic() {
 }
 
 fn no_damage_panics(state: &State) {
-    let hash = codec::state_hash(state);
+    let identity = |state: &State| (state.index, codec::replica_hash(state));
+    let intact = identity(state);
     for bytes in damaged(&codec::encode_snapshot(state)) {
-        if let Ok(read) = codec::decode_snapshot(&bytes) {
-            let id = |state: &State| state.cluster.map(|cluster| cluster.id);
-            let cluster = |state: &State| {
-                (
-                    id(state),
-                    state
-                        .cluster
-                        .map(|cluster| (cluster.version, cluster.restored_at)),
-                    state.members.digest(),
-                    state.join_tokens.digest(),
-                )
-            };
-            let left_out = |state: &State| (state.index, state.time, cluster(state));
-            let canonical = codec::encode_snapshot(&read) == bytes;
-            let differs = left_out(&read) != left_out(state);
-            assert!(codec::state_hash(&read) != hash || differs || !canonical);
+        if let Ok(read) = codec::decode_snapshot(&bytes)
+            && identity(&read) == intact
+        {
+            let is_canonical = codec::encode_snapshot(&read) == bytes;
+            assert!(!is_canonical, "the replicas' hash misses a change");
         }
     }
 }

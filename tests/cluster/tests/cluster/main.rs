@@ -7,4 +7,5 @@ mod cluster;
 mod compute;
 mod identity;
 mod inputs;
+mod receiver;
 mod storage;

@@ -6,9 +6,10 @@ use std::net::TcpListener;
 
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::{host_of, text};
-use nube_harness::{Cloud, Cloudctl, Size};
+use nube_harness::{Cloud, Cloudctl, Scratch, Size, isolated, shell};
 
 use crate::changes::{await_version, column, ctl, json, refused_for, up};
+use crate::receiver::Receiver;
 
 const HOSTS: [&str; 2] = ["node-1", "node-2"];
 
@@ -187,4 +188,95 @@ fn the_only_controller_moves_to_another_port() -> Result<()> {
     }
     cloud.start()?;
     ctl(cloud, "launch micro --wait running").map(drop)
+}
+
+/// Receives messages until one of this type mentions the problem, and returns that problem.
+fn await_message(receiver: &Receiver, kind: &str, name: &str) -> Result<serde_json::Value> {
+    loop {
+        let mut request = receiver.receive().with_context(|| format!("no `{name}`"))?;
+        request.respond("200 OK")?;
+        let message: serde_json::Value = serde_json::from_slice(&request.body)?;
+        let mut problems = message["data"]["problems"].as_array().into_iter().flatten();
+        if let Some(problem) = problems.find(|problem| problem["name"] == name) {
+            assert_eq!(message["type"], kind);
+            return Ok(problem.clone());
+        }
+    }
+}
+
+#[test]
+#[ignore = "suite cluster"]
+fn webhooks_report_a_restart_a_lost_host_and_a_restore() -> Result<()> {
+    isolated(|_| {
+        let cloud = &up(&["a", "a"])?;
+        await_version(cloud, 3)?;
+        let receiver = &Receiver::new()?;
+        ctl(cloud, "webhook allow 127.0.0.1/32")?;
+        ctl(
+            cloud,
+            &format!("webhook create all {} --all-projects", receiver.url),
+        )?;
+        ctl(
+            cloud,
+            "launch micro --node node-1 --name web --wait running",
+        )?;
+
+        ctl(cloud, "node maintain node-1 --cold")?;
+        let restart = await_message(receiver, "project.problems", "restart of web")?;
+        assert_eq!(restart["severity"], "incident");
+        ctl(cloud, "node maintain node-1 --done")?;
+
+        cloud.process("node-1")?.kill()?;
+        await_problem(cloud, "host node-1")?;
+        let outage = await_message(receiver, "cluster.problems", "host node-1")?;
+        assert_eq!(outage["affected"], "default/web");
+        ensure!(outage["ended"].is_null(), "{outage}");
+
+        ctl(cloud, "node recover node-1 --from-image --yes")?;
+        let restore = await_message(receiver, "project.problems", "restore of web")?;
+        ensure!(text(&restore, "cause")?.contains("its image"), "{restore}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "suite cluster"]
+fn a_lack_of_room_stops_a_roll_and_a_backup_without_a_loss() -> Result<()> {
+    let target = Scratch::make("256M")?;
+    let cloud = &up(&["a"])?;
+    await_version(cloud, 3)?;
+    ctl(cloud, "launch micro --name web --wait running")?;
+    let rolled = cloud.scratch().join("node-1");
+    let roll = format!(
+        "cluster roll --node node-1 -- touch {}/{{}}",
+        cloud.scratch().display()
+    );
+    refused_for(cloud, &roll, 1, "is not empty")?;
+    ensure!(!rolled.exists(), "the command ran");
+    assert_eq!(json(cloud, "show web")?["state"], "INSTANCE_STATE_RUNNING");
+    ctl(cloud, "delete web --wait")?;
+    ctl(cloud, &roll)?;
+    ensure!(rolled.exists(), "the command did not run");
+
+    let set = format!(
+        "cluster backup-schedule set {} --keep 1",
+        target.path().display()
+    );
+    ctl(cloud, &set)?;
+    let list = format!(
+        "find {} -path '*/backups/*' -type f",
+        target.path().display()
+    );
+    let complete = shell(&list)?;
+    let filler = target.fill(0)?;
+    // Root may use the reserved blocks too.
+    shell(&format!("cat /dev/zero >>{} || true", filler.display()))?;
+    refused_for(cloud, &set, 1, "the backup failed")?;
+    let problem = await_problem(cloud, "cluster backups")?;
+    ensure!(text(&problem, "cause")?.contains("space"), "{problem}");
+    assert_eq!(shell(&list)?, complete);
+    fs::remove_file(filler)?;
+    ctl(cloud, &set)?;
+    assert_ne!(shell(&list)?, complete);
+    Ok(())
 }
