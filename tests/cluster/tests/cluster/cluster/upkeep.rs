@@ -242,7 +242,7 @@ fn webhooks_report_a_restart_a_lost_host_and_a_restore() -> Result<()> {
 #[test]
 #[ignore = "suite cluster"]
 fn a_lack_of_room_stops_a_roll_and_a_backup_without_a_loss() -> Result<()> {
-    let target = Scratch::make("256M")?;
+    let target = Scratch::make("4G")?;
     let cloud = &up(&["a"])?;
     await_version(cloud, 3)?;
     ctl(cloud, "launch micro --name web --wait running")?;
@@ -273,7 +273,7 @@ fn a_lack_of_room_stops_a_roll_and_a_backup_without_a_loss() -> Result<()> {
     shell(&format!("cat /dev/zero >>{} || true", filler.display()))?;
     refused_for(cloud, &set, 1, "the backup failed")?;
     let problem = await_problem(cloud, "cluster backups")?;
-    ensure!(text(&problem, "cause")?.contains("space"), "{problem}");
+    ensure!(text(&problem, "cause")?.contains("it is full"), "{problem}");
     assert_eq!(shell(&list)?, complete);
     fs::remove_file(filler)?;
     ctl(cloud, &set)?;

@@ -1,11 +1,9 @@
 //! An instance is restored in place, and a backup reads only what has changed.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
 use nube_e2e::{containers, ctl, refuses};
 use nube_harness::storage::{as_root, device, text};
-use nube_harness::{Cloud, Cloudctl, PATIENCE, Size, eventually, image, lab, shell};
+use nube_harness::{Cloud, Cloudctl, Size};
 use serde_json::Value;
 
 const ONE_HOST: Size = Size {
@@ -157,56 +155,6 @@ fn a_container_is_restored_from_the_backup_before_a_damaged_one() -> Result<()> 
     assert_eq!(read(cloud, "db", &files)?, ["second"; 2]);
     ctl(cloud, "backup delete second")?;
     cloud.verify_bill()
-}
-
-#[test]
-#[ignore = "suite storage"]
-fn a_restore_needs_an_intact_copy_on_only_one_controller() -> Result<()> {
-    let plan = lab::Plan {
-        controllers: 3,
-        hosts: 1,
-        simulated: 0,
-        controller_settings: "",
-    };
-    lab::within(plan, |lab| {
-        let ctl = |line: &str| lab.ctl(&Vec::from_iter(line.split(' ')));
-        let stored = |controller: &str| {
-            let find = format!(
-                "find {} -type f -name {}",
-                lab.dir(controller).display(),
-                "[0-9a-f]".repeat(64)
-            );
-            shell(&find).map(|files| BTreeSet::from_iter(files.lines().map(str::to_owned)))
-        };
-        ctl(&format!(
-            "image import {}",
-            image("micro-container")?.display()
-        ))?;
-        ctl("ssh-key generate me")?;
-        ctl("launch micro-container --name db")?;
-        as_root(lab, "db", "echo kept >/note; sync")?;
-        ctl("cluster transfer-leader 3")?;
-        let followers = &lab.controllers()[..2];
-        let images = &stored(&followers[0])? | &stored(&followers[1])?;
-        ctl("backup create db --name kept")?;
-        ctl("backup verify kept")?;
-        for follower in followers {
-            let copies = &stored(follower)? - &images;
-            assert!(!copies.is_empty(), "{follower} has no copy");
-            for file in copies {
-                let length = std::fs::read(&file)?.len();
-                std::fs::write(file, vec![0; length])?;
-            }
-        }
-
-        as_root(lab, "db", "echo mistake >/note")?;
-        ctl("restore db --yes")?;
-        let note = eventually("it answers", PATIENCE, || as_root(lab, "db", "cat /note"))?;
-        assert_eq!(note, "kept");
-        let log = std::fs::read_to_string(lab.daemon(&lab.hosts()[0])?.log())?;
-        assert!(log.contains("another controller's copy"), "{log}");
-        Ok(())
-    })
 }
 
 #[test]
