@@ -41,4 +41,5 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
         request_id: global.request_id.clone(),
         notify: |text| eprintln!("{}", escape(text)),
     })
+    .map(|client| client.on_warning(|text| crate::output::progress::warn(&text)))
 }

@@ -16,7 +16,7 @@ mod watch;
 use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
+use nube_client::instance::PowerAction::{Reboot, Start, Stop};
 
 use self::compute::{guest_access, instance};
 use crate::args::{Cli, Global};
@@ -97,7 +97,7 @@ pub enum Command {
     /// when the request is committed. Volumes are kept, except those from
     /// `--new-volume` or with `--delete-with-instance`.
     #[command(visible_alias = "rm")]
-    Delete(instance::args::Change),
+    Delete(instance::args::Delete),
     Ssh(guest_access::ssh::args::Ssh),
     Exec(guest_access::exec::args::Exec),
     Cp(guest_access::cp::args::Cp),
@@ -346,7 +346,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::List(args) => instance::list(app, args).await?,
         Command::Show(args) => instance::show(app, args).await?,
         Command::Start(args) => instance::change(app, Start, args, false).await?,
-        Command::Delete(args) => instance::change(app, Delete, args, false).await?,
+        Command::Delete(args) => instance::delete(app, args).await?,
         Command::Stop(args) => instance::change(app, Stop, args.change, args.force).await?,
         Command::Reboot(args) => instance::change(app, Reboot, args.change, args.force).await?,
         Command::Sleep(verb) => compute::sleep::run(app, verb).await?,

@@ -12,6 +12,7 @@ pub mod network;
 pub mod resolve;
 pub mod site;
 pub mod storage;
+pub mod warning;
 pub mod watch;
 
 use std::sync::Arc;

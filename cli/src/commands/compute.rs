@@ -17,6 +17,7 @@ pub(crate) mod preview;
 pub(crate) mod rescue;
 pub(crate) mod resize;
 pub(crate) mod scaling_group;
+pub mod selection;
 pub(crate) mod sleep;
 pub(crate) mod top;
 pub(crate) mod update;

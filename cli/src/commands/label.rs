@@ -4,11 +4,14 @@ use std::sync::LazyLock;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
 use nube_types::{Kind, Labels, label};
 
 use super::App;
+use super::compute::instance;
+use super::compute::selection::Selection;
 use crate::output::table::Table;
 
 /// Show, set or remove the labels of a resource.
@@ -19,6 +22,7 @@ use crate::output::table::Table;
 #[command(after_help = "Examples:
   cloudctl label instance web team=shop env=prod
   cloudctl label network default 'Cost center=R&D' old-
+  cloudctl label instance --label team=shop env=prod
   cloudctl label image debian-12")]
 pub struct Label {
     /// Kind of the resource.
@@ -34,6 +38,9 @@ pub struct Label {
     /// Exit with 5 and change nothing if the resource has changed since this revision.
     #[arg(long, value_name = "REVISION", requires = "edits")]
     pub if_revision: Option<u64>,
+    /// Instead of NAME: change all instances that carry this label; repeat for several.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse, conflicts_with = "if_revision")]
+    pub labels: Vec<Labels>,
 }
 
 /// The API's spelling, as in `ssh_key`, is accepted too.
@@ -46,8 +53,47 @@ fn kinds() -> PossibleValuesParser {
     )
 }
 
+/// With `--label` there is no name, so the argument in its place is the first change.
+async fn change_selection(app: &App, client: &Client, mut args: Label) -> Result<()> {
+    if args.kind != Kind::Instance.word() {
+        return Err(Error::usage(format!(
+            "--label selects instances, and no {}",
+            args.kind
+        )));
+    }
+    let first = parse_label_edit(&args.resource).map_err(|rule| {
+        Error::usage(format!(
+            "`{}`: {rule}; --label takes the place of NAME",
+            args.resource
+        ))
+    })?;
+    args.edits.insert(0, first);
+    let (labels, remove) = merge(args.edits)?;
+    let change = |resource| {
+        let request = SetLabelsRequest {
+            request_id: client.request_id(),
+            kind: args.kind.clone(),
+            resource,
+            labels: labels.clone(),
+            remove: remove.clone(),
+            if_revision: 0,
+        };
+        async { instance::get(client, &client.call("label", request).await?.id).await }
+    };
+    let selection = Selection {
+        instances: Vec::new(),
+        labels: args.labels,
+    };
+    let targets = selection.targets(client).await?;
+    let changed = selection.change(client, targets, change).await?;
+    instance::print_changed(app, changed)
+}
+
 pub async fn run(app: &App, args: Label) -> Result<()> {
     let client = app.client()?;
+    if !args.labels.is_empty() {
+        return change_selection(app, &client, args).await;
+    }
     let kind = args.kind.replace('-', "_");
     let resource = args.resource;
     let response = if args.edits.is_empty() {

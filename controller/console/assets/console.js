@@ -61,7 +61,7 @@ function morphAttributes(old, fresh) {
 function morphChildren(old, fresh) {
   /** @type {Map<string, ChildNode[]>} */
   const unused = new Map();
-  const problem = old === form ? old.querySelector("#problem") : null;
+  const problem = form?.contains(old) ? old.querySelector(":scope > #problem") : null;
   for (const child of old.childNodes) {
     const key = keyOf(child);
     if (!unused.has(key)) unused.set(key, []);
@@ -431,6 +431,13 @@ async function load(field, file) {
   field.closest(".field")?.querySelector(".file [role=status]")?.replaceChildren(said);
 }
 
+/** @param {boolean} isSelected */
+function selectAll(isSelected) {
+  for (const box of document.querySelectorAll("[form=selection]")) {
+    if (box instanceof HTMLInputElement) box.checked = isSelected;
+  }
+}
+
 /** @param {Element} button */
 async function copy(button) {
   const source = button.parentElement?.querySelector("[data-copy]");
@@ -456,6 +463,7 @@ document.addEventListener("click", ({ target }) => {
 });
 document.addEventListener("change", ({ target }) => {
   if (target instanceof HTMLInputElement && target.matches("[data-picture]")) loadPicture(target);
+  if (target instanceof HTMLInputElement && target.id === "select-all") selectAll(target.checked);
   const field = fileFieldAt(target);
   if (!field || !(target instanceof HTMLInputElement) || !target.files?.[0]) return;
   load(field, target.files[0]);

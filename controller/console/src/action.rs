@@ -10,12 +10,13 @@ use crate::access::{is_same, random};
 use crate::route::Call;
 use crate::values::segment;
 use crate::view::{self, Form, Page, Problem};
+use crate::view::{Card, Tone};
 use crate::visit::Visit;
 
 /// The lifetime of the notice's cookie, which only has to outlast one redirect.
 const NOTICE_SECONDS: u64 = 30;
-/// A notice travels in a cookie, which has at most 4 KiB.
-const NOTICE_CHARS_MAX: usize = 300;
+/// A notice travels in a cookie, which has at most 4 KiB. Encoding can triple it.
+const NOTICE_BYTES_MAX: usize = 1_300;
 
 /// What the browser gets after a successful action.
 pub enum Done {
@@ -31,14 +32,6 @@ impl Done {
             path: path.to_string(),
             notice: notice.to_string(),
         }
-    }
-
-    /// The notice is followed by the server's warnings.
-    pub fn warned(path: impl Display, notice: &str, warnings: &[String]) -> Self {
-        let warnings = warnings
-            .iter()
-            .map(|warning| format!(" Warning: {warning}."));
-        Self::go(path, format!("{notice}{}", String::from_iter(warnings)))
     }
 
     pub fn created(path: impl Display, name: &str) -> Self {
@@ -97,9 +90,18 @@ fn explain(error: &Error) -> Problem {
 
 fn finish(visit: &Visit, done: Done) -> Response {
     match done {
-        Done::Show(page) => view::respond(visit, StatusCode::OK, &page),
+        Done::Show(mut page) => {
+            let warnings = visit.warnings.take().into_iter();
+            page.cards.splice(
+                ..0,
+                warnings.map(|text| Card::untitled().note(Tone::Warning, text)),
+            );
+            view::respond(visit, StatusCode::OK, &page)
+        }
         Done::Go { path, notice } => {
-            let notice: String = notice.chars().take(NOTICE_CHARS_MAX).collect();
+            let lines = std::iter::once(notice).chain(visit.warnings.take());
+            let mut notice = Vec::from_iter(lines.map(|line| line.replace('\n', " "))).join("\n");
+            notice.truncate(notice.floor_char_boundary(NOTICE_BYTES_MAX));
             let notice = segment(&notice).to_string();
             let cookie = visit.access.set_cookie("notice", &notice, NOTICE_SECONDS);
             (cookie, Redirect::to(&visit.link(&path))).into_response()

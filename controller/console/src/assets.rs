@@ -19,6 +19,19 @@ macro_rules! package {
     };
 }
 
+/// The SVG markup of a Lucide icon.
+macro_rules! icon {
+    ($name:literal) => {
+        include_str!(concat!(
+            env!("OUT_DIR"),
+            "/lucide-static/icons/",
+            $name,
+            ".svg"
+        ))
+    };
+}
+pub(crate) use icon;
+
 /// A file's name, its content type, and the parts of its content.
 type File = (&'static str, &'static str, &'static [&'static str]);
 
@@ -72,6 +85,11 @@ const FILES: &[File] = &[
         "icon.svg",
         "image/svg+xml",
         &[include_str!("../assets/icon.svg")],
+    ),
+    (
+        "icons-license.txt",
+        "text/plain; charset=utf-8",
+        &[package!("lucide-static/LICENSE")],
     ),
 ];
 

@@ -4,10 +4,12 @@ mod billing;
 mod choice;
 mod cluster;
 mod compute;
+mod help;
 mod identity;
 mod label;
 mod network;
 mod overview;
+mod search;
 mod site;
 mod storage;
 
@@ -46,6 +48,9 @@ pub fn routes() -> Vec<Route> {
         network::load_balancer::routes,
         network::network::routes,
         overview::routes,
+        help::routes,
+        search::routes,
+        site::webhook::routes,
         billing::price::routes,
         identity::project::routes,
         network::route_table::routes,

@@ -16,10 +16,11 @@ use nube_client::error::{Error, Exit, Result};
 use nube_proto::v1::WhoAmIRequest;
 
 use crate::action::{self, Done};
-use crate::sitemap::{Entry, Menu};
+use crate::sitemap::{Menu, Tab};
 use crate::values::Values;
 use crate::view::{self, Form, Page};
 use crate::visit::{Context, Visit, base_of};
+use crate::visit::{Role, Warnings};
 use crate::{Access, access, login};
 
 pub type Call<T> = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<T>> + Send + Sync>;
@@ -30,8 +31,8 @@ pub struct Route {
     path: &'static str,
     methods: MethodFilter,
     handler: Handler,
-    /// The page's menu section, its position in that section, and its entry.
-    pub menu_entry: Option<(Menu, u16, Entry)>,
+    /// The page's place in the menu.
+    pub tab: Option<Tab>,
     /// Kinds of resources, and the path of a link to one. `{id}` stands for its id.
     pub places: Vec<(&'static str, String)>,
 }
@@ -56,7 +57,7 @@ impl Route {
             path,
             methods,
             handler,
-            menu_entry: None,
+            tab: None,
             places: Vec::new(),
         }
     }
@@ -141,9 +142,23 @@ impl Route {
         })
     }
 
-    /// Lists the page in the menu. Lower positions come first in their section.
-    pub fn menu(mut self, section: Menu, position: u16, label: &'static str) -> Self {
-        self.menu_entry = Some((section, position, (label, self.path)));
+    /// Makes the page a tab of a menu entry. Lower positions come first.
+    pub fn menu(mut self, menu: Menu, position: u16, label: &'static str) -> Self {
+        self.tab = Some(Tab {
+            menu,
+            position,
+            label,
+            path: self.path,
+            role: None,
+        });
+        self
+    }
+
+    /// Shows the page's tab only to callers with this role.
+    pub fn needs(mut self, role: Role) -> Self {
+        if let Some(tab) = &mut self.tab {
+            tab.role = Some(role);
+        }
         self
     }
 
@@ -237,6 +252,9 @@ async fn authenticate(
     // This call fails if the session is no longer valid.
     let client = access.client(parts, &session)?;
     let client = client.in_project(project).map_err(|_| invalid_address())?;
+    let warnings = Warnings::default();
+    let collected = warnings.clone();
+    let client = client.on_warning(move |text| collected.add(text));
     let who = client.call("log in", WhoAmIRequest {}).await?;
 
     let to_owned_pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
@@ -249,6 +267,7 @@ async fn authenticate(
         path: path_without_project(parts.uri.path(), project.is_some()),
         parameters: parameters.iter().map(to_owned_pair).collect(),
         notice: pending_notice(access, parts),
+        warnings,
         access: Arc::clone(access),
         session,
     }))))
@@ -281,3 +300,6 @@ pub async fn not_found() -> Response {
     let text = "There is no page at this address.";
     view::plain(StatusCode::NOT_FOUND, "Page not found", text)
 }
+
+#[cfg(test)]
+mod test;

@@ -3,46 +3,73 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use crate::assets::icon;
 use crate::pages;
 use crate::values::segment;
+use crate::visit::{Role, Visit};
 
-/// The sections of the menu, in their order.
+/// The entries of the menu, in their order. The pages of one entry are tabs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Menu {
-    Top,
+    Overview,
+    Servers,
+    Backups,
+    Volumes,
+    Images,
+    Networking,
+    Billing,
+    Access,
+    Help,
     Business,
-    Compute,
-    Storage,
-    Network,
-    Account,
     Cluster,
 }
 
 impl Menu {
-    fn heading(self) -> &'static str {
+    pub fn label(self) -> &'static str {
+        self.label_and_icon().0
+    }
+
+    pub fn icon(self) -> &'static str {
+        self.label_and_icon().1
+    }
+
+    fn label_and_icon(self) -> (&'static str, &'static str) {
         match self {
-            Self::Top => "",
-            Self::Business => "Business",
-            Self::Compute => "Compute",
-            Self::Storage => "Storage",
-            Self::Network => "Network",
-            Self::Account => "Account",
-            Self::Cluster => "Cluster",
+            Self::Overview => ("Overview", icon!("layout-dashboard")),
+            Self::Servers => ("Servers", icon!("server")),
+            Self::Backups => ("Backups", icon!("archive-restore")),
+            Self::Volumes => ("Volumes", icon!("hard-drive")),
+            Self::Images => ("Images", icon!("disc-3")),
+            Self::Networking => ("Networking", icon!("network")),
+            Self::Billing => ("Billing", icon!("receipt")),
+            Self::Access => ("Access", icon!("key-round")),
+            Self::Help => ("Help", icon!("circle-question-mark")),
+            Self::Business => ("Business", icon!("store")),
+            Self::Cluster => ("Cluster", icon!("boxes")),
         }
+    }
+
+    /// Returns whether its pages span all projects, and need a role in the cluster.
+    pub fn is_for_operators(self) -> bool {
+        matches!(self, Self::Business | Self::Cluster)
     }
 }
 
-/// The label and the path of a menu entry.
-pub type Entry = (&'static str, &'static str);
+/// A page that the menu leads to.
+#[derive(Clone, Copy)]
+pub struct Tab {
+    pub menu: Menu,
+    /// Lower positions come first. The menu links to the first tab.
+    pub position: u16,
+    pub label: &'static str,
+    pub path: &'static str,
+    pub role: Option<Role>,
+}
 
-static MENU: LazyLock<BTreeMap<Menu, Vec<Entry>>> = LazyLock::new(|| {
-    let mut declared = Vec::from_iter(pages::routes().iter().filter_map(|route| route.menu_entry));
-    declared.sort_unstable();
-    let mut sections = BTreeMap::<Menu, Vec<Entry>>::new();
-    for (section, _, entry) in declared {
-        sections.entry(section).or_default().push(entry);
-    }
-    sections
+static TABS: LazyLock<Vec<Tab>> = LazyLock::new(|| {
+    let mut tabs = Vec::from_iter(pages::routes().iter().filter_map(|route| route.tab));
+    tabs.sort_by_key(|tab| (tab.menu, tab.position));
+    tabs
 });
 
 /// The path of a link to a resource, by the resource's kind.
@@ -51,12 +78,23 @@ static PLACES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
     routes.flat_map(|route| route.places).collect()
 });
 
-/// Returns the headings that the caller sees, with their entries.
-pub fn menu(is_operator: bool) -> Vec<(&'static str, &'static [Entry])> {
-    MENU.iter()
-        .filter(|(section, _)| is_operator || !matches!(section, Menu::Business | Menu::Cluster))
-        .map(|(section, entries)| (section.heading(), entries.as_slice()))
-        .collect()
+/// Returns the tabs that the caller may open.
+pub fn tabs(visit: &Visit) -> impl Iterator<Item = &'static Tab> {
+    TABS.iter().filter(|tab| {
+        let is_shown = !tab.menu.is_for_operators() || visit.has(Role::Operator);
+        is_shown && tab.role.is_none_or(|role| visit.has(role))
+    })
+}
+
+/// Returns the tab at or above a path. Of several, it is the nearest.
+pub fn tab_above(path: &str) -> Option<&'static Tab> {
+    let is_above = |tab: &&Tab| {
+        let rest = path.strip_prefix(tab.path);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    TABS.iter()
+        .filter(is_above)
+        .max_by_key(|tab| tab.path.len())
 }
 
 /// Returns the path of the page that shows a resource: its own, or else its list.

@@ -8,6 +8,7 @@ mod frame;
 mod page;
 mod part;
 mod resource;
+mod table;
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -19,7 +20,8 @@ pub use self::field::{Choice, Control, Field};
 pub use self::form::{Command, Filled, Form};
 pub use self::frame::respond;
 pub use self::page::{Button, Card, Page};
-pub use self::part::{Meter, Part, Table, Tile, Tone, Value, class};
+pub use self::part::{Meter, Part, Tile, Tone, Value, class};
+pub use self::table::Table;
 use crate::login::PendingRequest;
 use crate::visit::Visit;
 
@@ -42,6 +44,23 @@ impl Problem {
             next_step: for_browser(error.next_step().unwrap_or_default()),
             field: error.field().to_owned(),
         }
+    }
+
+    /// Shortens the error for its place beside one of these fields, and suggests a valid name.
+    fn at_one_of(mut self, fields: &[Field]) -> Self {
+        let Some(field) = fields.iter().find(|field| field.name == self.field) else {
+            return self;
+        };
+        if let Some(first) = self.lines.first_mut()
+            && let Some((_action, rule)) = first.split_once(&format!(": {}: ", field.name))
+        {
+            *first = rule.to_owned();
+        }
+        let suggestion = advice::name_like(field.value());
+        if field.name == "name" && !suggestion.is_empty() && suggestion != field.value() {
+            self.next_step = format!("Try `{suggestion}`.");
+        }
+        self
     }
 }
 

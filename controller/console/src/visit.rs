@@ -3,9 +3,11 @@
 use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_present::text::capitalized;
 use nube_proto::rpc::Paged;
 use nube_proto::v1::{AccessRole, WhoAmIResponse};
 use nube_types::Mib;
@@ -13,9 +15,13 @@ use nube_types::Mib;
 use crate::Access;
 use crate::values::{Values, segment, with_query};
 use crate::view::Button;
+use crate::view::for_browser;
 
 /// The number of rows on one page of a list.
 pub const PAGE_SIZE: u32 = 50;
+/// A list of up to this many rows is sorted by name without being asked. Reading a longer one whole
+/// would slow down every view of it.
+const SHORT_LIST_ROWS_MAX: u32 = 200;
 /// The longest part of an invalid value that its error quotes.
 const QUOTED_CHARS_MAX: usize = 60;
 const REQUEST_ID_HEX_DIGITS: usize = 32;
@@ -36,10 +42,39 @@ pub struct Context {
     /// The URL's path, without `base`.
     pub path: String,
     pub parameters: Vec<(String, String)>,
-    /// What the last action reported.
+    /// What the last action reported. Each line after the first is a warning.
     pub notice: Option<String>,
+    pub warnings: Warnings,
     pub access: Arc<Access>,
     pub session: String,
+}
+
+/// The warnings of this request's calls that are not shown yet.
+#[derive(Clone, Default)]
+pub struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Warnings {
+    pub fn add(&self, text: String) {
+        let mut warnings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !warnings.contains(&text) {
+            warnings.push(text);
+        }
+    }
+
+    /// Reports a step that has failed after the action's main change.
+    pub fn add_error(&self, step: &str, error: &Error) {
+        self.add(format!(
+            "{step}: {}",
+            error.lines().next().unwrap_or_default()
+        ));
+    }
+
+    /// Removes them, and returns them as sentences for a browser.
+    pub fn take(&self) -> Vec<String> {
+        let mut warnings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sentence = |text: String| capitalized(&for_browser(&text)) + ".";
+        warnings.drain(..).map(sentence).collect()
+    }
 }
 
 impl Deref for Visit {
@@ -138,28 +173,37 @@ impl Context {
         }
     }
 
-    /// Fetches the page of a list that the URL asks for.
+    /// Fetches a list for [`crate::view::Table::paged`]: all of it if it is short, or must be sorted
+    /// or searched, and otherwise the page that the URL asks for.
     pub async fn list<R: Paged>(&self, operation: &str, mut request: R) -> Result<R::Response> {
+        if self.is_checked("sort") || self.is_checked("find") {
+            return self.client.all(operation, request).await;
+        }
+        if !self.is_checked("page") {
+            request.set_page(SHORT_LIST_ROWS_MAX, String::new());
+            let mut list = self.client.call(operation, request.clone()).await?;
+            let (_, next_page_token) = R::page(&mut list);
+            if next_page_token.is_empty() {
+                return Ok(list);
+            }
+        }
+        self.page_of(operation, request).await
+    }
+
+    /// Fetches the page of a list that the URL asks for.
+    pub async fn page_of<R: Paged>(&self, operation: &str, mut request: R) -> Result<R::Response> {
         request.set_page(PAGE_SIZE, self.get("page"));
         self.client.call(operation, request).await
     }
 
-    /// Returns the page of a whole list that the URL asks for, and the next page's token.
-    pub fn paginate<'a, T>(&self, rows: &'a [T]) -> Result<(&'a [T], String)> {
-        let start: usize = self.number("page")?.unwrap_or(0);
-        let end = start.saturating_add(PAGE_SIZE as usize).min(rows.len());
-        let next = if end < rows.len() {
-            end.to_string()
-        } else {
-            String::new()
-        };
-        Ok((rows.get(start..end).unwrap_or_default(), next))
-    }
-
-    /// Returns this page's URL with another page token, or `None` for an empty token.
-    pub fn next_page(&self, token: &str) -> Option<String> {
-        let filters = self.values.pairs().filter(|(name, _)| *name != "page");
-        (!token.is_empty()).then(|| with_query(&self.path, filters.chain([("page", token)])))
+    /// Returns this page's URL with one parameter changed. It starts at the list's first row, unless
+    /// that parameter says otherwise.
+    pub fn url_with(&self, name: &str, value: &str) -> String {
+        let kept = self
+            .values
+            .pairs()
+            .filter(|(key, _)| ![name, "page", "skip"].contains(key));
+        with_query(&self.path, kept.chain([(name, value)]))
     }
 
     pub fn has(&self, role: Role) -> bool {

@@ -40,7 +40,11 @@ struct Options {
     dry_run: bool,
     /// Labels for the result, by kind. They are set in the same log entry.
     labels: Vec<(&'static str, Labels)>,
+    review: Review,
 }
+
+/// Adds warnings about a change, given the state after it and its outcome.
+type Review = fn(&State, &Outcome);
 
 /// A request message with its idempotency data.
 pub struct Change<T> {
@@ -82,6 +86,12 @@ impl<T> Change<T> {
         if !labels.is_empty() {
             self.options.labels.push((kind, labels));
         }
+        self
+    }
+
+    /// Has `review` look at the result, also at that of a dry run or a retry.
+    pub fn reviewed_by(mut self, review: Review) -> Self {
+        self.options.review = review;
         self
     }
 
@@ -181,7 +191,11 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
     let labels = given
         .map(|(kind, labels)| (kind, std::mem::take(labels)))
         .collect();
-    let options = Options { dry_run, labels };
+    let options = Options {
+        dry_run,
+        labels,
+        review: |_, _| {},
+    };
     let mut request = StateRequest {
         project: caller.project,
         id,
@@ -299,7 +313,7 @@ pub fn mutate<'a, T: Sync>(
         permit,
         command: Box::new(command),
     };
-    Box::pin(attempt.run())
+    Box::pin(attempt.run_and_review())
 }
 
 /// Builds a handler's command for a given state.
@@ -322,6 +336,13 @@ enum Step {
 }
 
 impl Attempt<'_> {
+    async fn run_and_review(self) -> Result<Done, Status> {
+        let review = self.options.review;
+        let done = self.run().await?;
+        review(&done.state, &done.outcome);
+        Ok(done)
+    }
+
     /// Proposes the command until it is committed, refused for good, or out of attempts.
     async fn run(self) -> Result<Done, Status> {
         if self.options.dry_run {
@@ -388,9 +409,13 @@ impl Attempt<'_> {
                 needed if needed > version::current(state) => {
                     Err(propose::Error::TooNew(needed).status())
                 }
-                _ => apply::previewed(state, &command)
-                    .map(Some)
-                    .map_err(|refusal| status::from_refusal(&refusal)),
+                _ => {
+                    let previewed = apply::previewed_with_outcome(state, &command);
+                    let (after, outcome) =
+                        previewed.map_err(|refusal| status::from_refusal(&refusal))?;
+                    (self.options.review)(&after, &outcome);
+                    Ok(Some(after))
+                }
             },
             Step::Known(outcome) => accept(outcome).map(|_| None),
             Step::ReadNewest => Ok(None),

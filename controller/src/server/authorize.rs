@@ -17,6 +17,7 @@ use tower::{Layer, Service};
 use super::listener::Connection;
 use super::revocation::RevocableBody;
 use super::{observe, revocation};
+use crate::api::warning;
 use crate::auth::identity;
 use crate::auth::identity::Identity;
 use crate::auth::{
@@ -132,7 +133,7 @@ where
                     permit.map(|permit| request.extensions_mut().insert(permit));
                     let request =
                         request.map(|body| RevocableBody::request(body, Arc::clone(&holds)));
-                    let mut response = inner.call(request).await?;
+                    let mut response = warning::attach(inner.call(request)).await?;
                     response
                         .headers_mut()
                         .extend(controllers(&context.views.now()));

@@ -64,7 +64,15 @@ pub fn preview(state: &State, command: &Command) -> Result<(), Refusal> {
 
 /// Returns the copy of the state that [`preview`] discards.
 pub fn previewed(state: &State, command: &Command) -> Result<State, Refusal> {
+    previewed_with_outcome(state, command).map(|(after, _)| after)
+}
+
+/// Like [`previewed`], and also returns what the command would report.
+pub fn previewed_with_outcome(
+    state: &State,
+    command: &Command,
+) -> Result<(State, Outcome), Refusal> {
     let mut after = state.clone();
-    command.run(&mut after)?;
-    Ok(after)
+    let outcome = command.run(&mut after)?;
+    Ok((after, outcome))
 }

@@ -15,9 +15,11 @@ pub mod guest;
 pub mod instance;
 mod link;
 pub mod listing;
+pub mod relaunch;
 mod retry;
 pub mod security_group;
 pub mod wait;
+pub mod warning;
 mod watch;
 
 use std::sync::Arc;
@@ -87,6 +89,7 @@ pub struct Client {
     attempt_max: Duration,
     request_id: Option<String>,
     notify: fn(&str),
+    warnings: warning::Handler,
 }
 
 impl Client {
@@ -133,6 +136,19 @@ impl Client {
         })
     }
 
+    /// The same client, which calls `handler` with each warning. The text is untrusted.
+    pub fn on_warning(self, handler: impl Fn(String) + Send + Sync + 'static) -> Self {
+        Self {
+            warnings: warning::Handler(Arc::new(handler)),
+            ..self
+        }
+    }
+
+    /// Reports a warning of the client's own, in the same way as a controller's.
+    pub fn warn(&self, text: String) {
+        self.warnings.0(text);
+    }
+
     /// For a slow call that the client's own deadline would cut short.
     pub fn without_deadline(&self) -> Self {
         Self {
@@ -170,6 +186,7 @@ impl Client {
             attempt_max: retry::ATTEMPT_MAX,
             request_id,
             notify: |_| {},
+            warnings: warning::Handler::default(),
         }
     }
 
@@ -225,11 +242,15 @@ impl Client {
                     if let Some(discovery) = &self.discovery {
                         discovery.learn(response.metadata());
                     }
+                    self.warnings.receive(response.metadata());
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status,
                 Err(_) => Status::new(Code::DeadlineExceeded, SILENT),
             };
+            if error::reason_of(&status) == nube_proto::rpc::DRY_RUN_REASON {
+                self.warnings.receive(status.metadata());
+            }
             tries.failed(action, &target.address, &status)?;
             let wait = retry::asked_to_wait(&status);
             if wait.is_none() {

@@ -3,11 +3,11 @@
 use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, Runway};
 use nube_types::Nanos;
 
-use crate::text::{amount, enum_word, escape, plural};
+use crate::text::{enum_word, escape, plural};
 
 /// Describes how long the money lasts, in one sentence without a full stop.
 pub fn runway(runway: &Runway) -> String {
-    let left = amount(runway.left_nanos);
+    let left = crate::text::cents(runway.left_nanos);
     let currency = escape(&runway.currency);
     let source = if runway.is_credit { "credit" } else { "budget" };
     let then = match runway.action() {

@@ -275,6 +275,10 @@ fn sentence(event: &Event) -> String {
 
 /// Describes the chosen host and why the others lost.
 fn placed(placement: &PlacementExplanation) -> Vec<String> {
+    // A tenant's explanation has no hosts.
+    if placement.hosts_total == 0 {
+        return Vec::new();
+    }
     let fitting = placement::fitting(placement);
     let mut lines = match placement::chosen(placement) {
         Some(host) => {

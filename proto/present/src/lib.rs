@@ -25,4 +25,5 @@ pub mod series;
 pub mod sleep;
 pub mod spreadsheet;
 pub mod text;
+pub mod user_data;
 pub mod view;

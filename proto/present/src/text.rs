@@ -19,6 +19,18 @@ pub fn amount(nanos: i64) -> String {
     money(nanos.saturating_add(half) / step * step, 2)
 }
 
+/// Rounds a total to cents. A smaller charge is not shown as zero, but a smaller debt is.
+pub fn cents(nanos: i64) -> String {
+    const CENT: i64 = Nanos::PER_UNIT / 100;
+    match nanos {
+        1..CENT => "less than 0.01".to_owned(),
+        _ => money(
+            nanos.saturating_add(CENT / 2 * nanos.signum()) / CENT * CENT,
+            2,
+        ),
+    }
+}
+
 /// Basis points as `19%` or `5.5%`.
 pub fn percent(basis_points: u32) -> String {
     // A basis point is 0.01 percent, so it is printed like 0.01 units of money.
@@ -200,6 +212,16 @@ pub fn country(code: &str) -> &str {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn totals_are_in_cents() {
+        assert_eq!(cents(1_465_000_000), "1.47");
+        assert_eq!(cents(-1_465_000_000), "-1.47");
+        assert_eq!(cents(10_000_000), "0.01");
+        assert_eq!(cents(9_999_999), "less than 0.01");
+        assert_eq!(cents(0), "0.00");
+        assert_eq!(cents(-77), "0.00");
+    }
 
     #[test]
     fn money_keeps_what_it_needs() {

@@ -127,6 +127,7 @@ impl Value {
     pub fn money(nanos: i64) -> Self {
         Self {
             exact: Some(money(nanos, 9)),
+            brief: Some(crate::text::cents(nanos)),
             ..amount(nanos).into()
         }
     }
@@ -143,7 +144,7 @@ impl Value {
 
     /// Appends the currency in the console only, because a terminal has no room for it.
     pub fn with_currency(self, currency: &str) -> Self {
-        let text = format!("{} {currency}", self.text);
+        let text = format!("{} {currency}", self.brief.as_ref().unwrap_or(&self.text));
         self.brief(text)
     }
 

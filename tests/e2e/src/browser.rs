@@ -29,7 +29,7 @@ const FLAGS: [&str; 10] = [
     "--disable-background-networking",
     "--disable-component-update",
     "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE 10.213.*",
     "--hide-scrollbars",
     "--window-size=1280,900",
 ];
@@ -153,8 +153,14 @@ impl Browser {
     }
 
     pub fn open(&self, path: &str) -> Result<()> {
-        let url = format!("{}{path}", self.origin);
-        self.runtime.block_on(self.client.goto(&url)).context(url)
+        self.open_url(&format!("{}{path}", self.origin))
+    }
+
+    /// Opens a page outside the console, on loopback or on one of the cluster's hosts.
+    pub fn open_url(&self, url: &str) -> Result<()> {
+        self.runtime
+            .block_on(self.client.goto(url))
+            .context(url.to_owned())
     }
 
     /// Opens another window and switches to it. Returns the previous one.

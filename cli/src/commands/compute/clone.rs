@@ -26,10 +26,6 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
         .slow(COPY_ATTEMPT_MAX)
         .call("clone", request.clone())
         .await?;
-    crate::commands::storage::volume::warn_of_left_out(&client, &request.instance, "clone").await;
-    if let Some(text) = answer.instances.first().and_then(launch::no_key) {
-        crate::output::progress::warn(&text);
-    }
     let clones = answer.instances.clone();
     launch::follow_all(app, &client, answer, args.wait, args.wait_timeout).await?;
     if args.wait == Wait::Ssh {

@@ -16,7 +16,10 @@ use nube_proto::v1::{
 };
 
 use self::args::{Change, List, Order, Show};
+use super::selection::{Changed, Target};
+use crate::args::Confirm;
 use crate::commands::App;
+use crate::confirm;
 use crate::output::print_bytes;
 use crate::output::table::lines;
 
@@ -127,33 +130,79 @@ pub async fn get(client: &Client, name: &str) -> Result<Instance> {
     client.call("show", request).await
 }
 
-/// `start`, `stop`, `reboot`, `delete`: one mutation per name.
+/// `start`, `stop`, `reboot`: one mutation per instance.
 pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -> Result<()> {
     let client = app.client()?;
-    client.allow_mutations(args.instances.len())?;
-    let mut changed = ListInstancesResponse::default();
-    for name in &args.instances {
-        let request = ChangeInstanceRequest {
-            request_id: client.request_id(),
-            instance: name.clone(),
-            force,
-        };
-        let instance = ask(&client, action, request).await?;
-        changed.revision = changed.revision.max(instance.revision);
-        changed.instances.push(instance);
-    }
-    if args.wait {
-        settle(&client, action, &mut changed.instances, args.wait_timeout).await?;
-    }
-    print_changed(app, &changed)
+    let targets = args.selection.targets(&client).await?;
+    change_targets(app, &client, (action, force), &args, targets).await
 }
 
-/// JSON has a single instance without a list around it.
-pub fn print_changed(app: &App, changed: &ListInstancesResponse) -> Result<()> {
-    match changed.instances.as_slice() {
-        [one] => app.output.row(one),
-        all => app.output.list(changed, all),
+/// A label can match more than its user expects, so that deletion must be confirmed.
+pub async fn delete(app: &App, args: args::Delete) -> Result<()> {
+    let client = app.client()?;
+    let selection = &args.change.selection;
+    let targets = selection.targets(&client).await?;
+    if selection.is_by_label() {
+        let names = Vec::from_iter(targets.iter().map(|target| target.name.as_str()));
+        confirm::ask(Confirm { yes: args.yes }, &names.join(", "), "delete")?;
     }
+    change_targets(
+        app,
+        &client,
+        (PowerAction::Delete, false),
+        &args.change,
+        targets,
+    )
+    .await
+}
+
+async fn change_targets(
+    app: &App,
+    client: &Client,
+    (action, force): (PowerAction, bool),
+    args: &Change,
+    targets: Vec<Target>,
+) -> Result<()> {
+    let change = |instance| {
+        let request = ChangeInstanceRequest {
+            request_id: client.request_id(),
+            instance,
+            force,
+        };
+        ask(client, action, request)
+    };
+    let mut changed = args.selection.change(client, targets, change).await?;
+    if args.wait {
+        let wait = |mut instance| async move {
+            settle(
+                client,
+                action,
+                std::slice::from_mut(&mut instance),
+                args.wait_timeout,
+            )
+            .await?;
+            Ok(instance)
+        };
+        changed.follow(wait).await?;
+    }
+    print_changed(app, changed)
+}
+
+/// JSON has a single named instance without a list around it.
+pub fn print_changed(app: &App, changed: Changed) -> Result<()> {
+    let verdict = changed.verdict();
+    let revisions = changed.instances.iter().map(|instance| instance.revision);
+    let list = ListInstancesResponse {
+        revision: revisions.max().unwrap_or_default(),
+        instances: changed.instances,
+        ..Default::default()
+    };
+    match list.instances.as_slice() {
+        [] => {}
+        [one] if !changed.is_by_label => app.output.row(one)?,
+        all => app.output.list(&list, all)?,
+    }
+    verdict
 }
 
 /// Waits until each instance has reached the action's goal, and updates it in place.

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
+use nube_client::relaunch;
 use nube_client::{Client, wait};
 use nube_present::hardware::runs_windows;
 use nube_present::resource::network::exposed_port;
 use nube_present::text::{money, plural};
 use nube_proto::v1::{
-    DiskFormat, GetSubnetRequest, HostFailurePolicy, Image, Instance, InstanceKind, InstanceStage,
-    InstanceState, IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse,
-    PlacementStrategy,
+    DiskFormat, HostFailurePolicy, Image, Instance, InstanceKind, InstanceStage, InstanceState,
+    IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse, PlacementStrategy,
 };
 use serde_json::json;
 
@@ -28,9 +28,8 @@ use crate::commands::App;
 use crate::commands::compute::instance::args::{
     Isolation, Kind, Launch, Restart, Strategy, Template, Wait,
 };
-use crate::commands::storage::backup::relaunch;
 use crate::commands::storage::image;
-use crate::output::progress::{Progress, Track, warn};
+use crate::output::progress::{Progress, Track};
 
 pub async fn run(app: &App, args: Launch) -> Result<()> {
     let client = app.client()?;
@@ -40,8 +39,9 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
     let suggest = |error| image::catalog::suggest(&name, error);
     let source = args.backup.clone();
     let mut request = checked_request(&client, args).await.map_err(suggest)?;
+    let request_id = |_: &str| client.request_id();
     let restored = match source {
-        Some(source) => relaunch::prepare(&client, source, &mut request).await?,
+        Some(source) => relaunch::prepare(&client, source, &mut request, request_id).await?,
         None => Vec::new(),
     };
     let answer = match client
@@ -53,48 +53,10 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
         Err(error) if restored.is_empty() => return Err(suggest(error)),
         Err(error) => {
             let replace = "--type, --network and --security-group replace those of the backup";
-            return Err(relaunch::undo(&client, restored, error.detail(replace)).await);
+            return Err(relaunch::undo(&client, restored, error.detail(replace), request_id).await);
         }
     };
-    if let Some(first) = answer.instances.first() {
-        // User-data may bring keys of its own.
-        let no_key = no_key(first).filter(|_| request.user_data.is_empty());
-        let warnings = [no_key, unroutable(&client, first).await];
-        warnings.iter().flatten().for_each(|text| warn(text));
-        for port in &first.exposed_ports {
-            crate::commands::network::exposed_port::warn_if_closed(&client, port).await;
-        }
-    }
     follow_all(app, &client, answer, goal, timeout).await
-}
-
-/// Returns a warning if the instance needs an SSH key for logins and has none.
-pub fn no_key(instance: &Instance) -> Option<String> {
-    let name = &instance.name;
-    let needs_key = instance.kind() != InstanceKind::Application && !runs_windows(instance);
-    (needs_key && instance.ssh_key_ids.is_empty()).then(|| {
-        format!(
-            "`{name}` has no SSH key of the project; `cloudctl ssh-key attach KEY {name}` adds one"
-        )
-    })
-}
-
-/// Returns a warning if the instance has an elastic address that its subnet cannot route.
-async fn unroutable(client: &Client, instance: &Instance) -> Option<String> {
-    let address = Some(&instance.elastic_address).filter(|address| !address.is_empty())?;
-    let request = GetSubnetRequest {
-        subnet: instance.subnet_id.clone(),
-        network: instance.network_id.clone(),
-    };
-    // The launch has succeeded, so a failure here must not fail the command.
-    let subnet = client.call("show subnet", request).await.ok()?;
-    (!subnet.has_internet).then(|| {
-        format!(
-            "{address} is billed but unreachable, because subnet `{}` has no route to the internet; \
-             see `cloudctl route-table list`",
-            subnet.name
-        )
-    })
 }
 
 /// Waits until each new instance reaches `goal`, then prints them.
@@ -178,23 +140,21 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
     })
 }
 
-/// The part that scaling groups share, with the checks and warnings that only the client can give.
+/// The part that scaling groups share, with the check that only the client can make.
 pub async fn checked_template(client: &Client, args: Template) -> Result<LaunchInstancesRequest> {
     let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
     let request = template(args)?;
     // A launch from a boot volume names no image.
-    if request.user_data.is_empty() || request.image.is_empty() {
+    if !has_settings || request.image.is_empty() {
         return Ok(request);
     }
     let image = image::get(client, request.image.clone()).await?;
-    if has_settings && image.disk_format() != DiskFormat::Application {
+    if image.disk_format() != DiskFormat::Application {
         let text = format!("`{}` is a whole system, not an application", image.name);
         return Err(Error::usage(text)
             .hint("--env, --command and --restart are for applications; see --user-data"));
     }
-    if let Some(warning) = user_data::warning(&request.user_data, &image) {
-        warn(&warning);
-    }
+
     Ok(request)
 }
 

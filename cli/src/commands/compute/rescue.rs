@@ -19,7 +19,7 @@ use super::{instance, launch};
 use crate::args::parse_seconds;
 use crate::commands::App;
 use crate::complete;
-use crate::output::progress::{Progress, warn};
+use crate::output::progress::Progress;
 
 /// Boot a VM into a small system, to repair its disks.
 ///
@@ -89,10 +89,6 @@ pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
         force: boot.force,
     };
     let instance = client.call("rescue", request).await?;
-    launch::no_key(&instance).inspect(|text| warn(text));
-    if instance.rescue_image_name == "micro" {
-        warn("`micro` mounts only ext4 and FAT; `cloudctl image build rescue` adds more, and fsck");
-    }
     let instance = boot.follow(&client, instance).await?;
     hardware::notes(&instance).for_each(|note| eprintln!("{}", escape(&note)));
     let response = LaunchInstancesResponse {

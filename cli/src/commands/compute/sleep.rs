@@ -9,13 +9,12 @@ use nube_client::{Client, wait};
 use nube_present::sleep::{parse_after, parse_hours};
 use nube_proto::rpc;
 use nube_proto::v1::{
-    ChangeInstanceRequest, Instance, InstanceState, ListInstancesResponse, SleepInstanceRequest,
-    SleepPolicy,
+    ChangeInstanceRequest, Instance, InstanceState, SleepInstanceRequest, SleepPolicy,
 };
 
+use super::selection::Selection;
 use crate::args::{parse_percent, parse_seconds};
 use crate::commands::App;
-use crate::complete;
 
 // A doc comment here would replace the command's help in clap.
 #[derive(Debug, Args)]
@@ -59,9 +58,8 @@ impl Policy {
 
 #[derive(Debug, Args)]
 pub struct Names {
-    /// Names or ids.
-    #[arg(value_name = "NAME", required = true, add = complete::names("instance"))]
-    instances: Vec<String>,
+    #[command(flatten)]
+    selection: Selection,
 
     /// Stop waiting for the host after this long, 1 to 86400.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
@@ -95,35 +93,43 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Wake(names) => (names, None),
     };
     let client = app.client()?;
-    let mut changed = ListInstancesResponse::default();
-    client.allow_mutations(names.instances.len())?;
-    for instance in names.instances {
-        let request_id = client.request_id();
-        changed.instances.push(match sleep_until_woken {
-            Some(until_woken) => {
-                let request = SleepInstanceRequest {
-                    request_id,
-                    instance,
-                    until_woken,
-                };
-                client.call("sleep", request).await?
-            }
-            None => {
-                let request = ChangeInstanceRequest {
-                    request_id,
-                    instance,
-                    force: false,
-                };
-                client.call("wake", rpc::WakeInstance(request)).await?
-            }
-        });
+    let change = |instance| send(&client, instance, sleep_until_woken);
+    let targets = names.selection.targets(&client).await?;
+    let mut changed = names.selection.change(&client, targets, change).await?;
+    let client = &client;
+    let wait = |instance: Instance| async move {
+        let settled = outcome(client, &instance, sleep_until_woken.is_some());
+        wait::limited(names.wait_timeout, instance.name.clone(), settled).await
+    };
+    changed.follow(wait).await?;
+    super::instance::print_changed(app, changed)
+}
+
+/// Asks for sleep or, with `None`, to wake.
+async fn send(
+    client: &Client,
+    instance: String,
+    sleep_until_woken: Option<bool>,
+) -> Result<Instance> {
+    let request_id = client.request_id();
+    match sleep_until_woken {
+        Some(until_woken) => {
+            let request = SleepInstanceRequest {
+                request_id,
+                instance,
+                until_woken,
+            };
+            client.call("sleep", request).await
+        }
+        None => {
+            let request = ChangeInstanceRequest {
+                request_id,
+                instance,
+                force: false,
+            };
+            client.call("wake", rpc::WakeInstance(request)).await
+        }
     }
-    for instance in &mut changed.instances {
-        let settled = outcome(&client, instance, sleep_until_woken.is_some());
-        *instance = wait::limited(names.wait_timeout, instance.name.clone(), settled).await?;
-        changed.revision = changed.revision.max(instance.revision);
-    }
-    super::instance::print_changed(app, &changed)
 }
 
 /// Waits until the host has put the instance to sleep if `sleeps`, or else has woken it.

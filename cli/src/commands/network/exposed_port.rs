@@ -1,17 +1,11 @@
 //! `expose` and `unexpose`.
 
 use clap::Args;
-use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
-use nube_proto::v1::{
-    ExplainPathRequest, ExposePortRequest, ExposedPort, ListExposedPortsRequest,
-    UnexposePortRequest,
-};
+use nube_proto::v1::{ExposePortRequest, ListExposedPortsRequest, UnexposePortRequest};
 
 use crate::commands::App;
 use crate::complete;
-use crate::output::progress::warn;
 
 /// Give a port of an instance or a load balancer a public address and port.
 ///
@@ -56,27 +50,7 @@ pub async fn expose(app: &App, args: Expose) -> Result<()> {
         ..Default::default()
     };
     let exposed = client.call("expose", request).await?;
-    warn_if_closed(&client, &exposed).await;
     app.output.row(&exposed)
-}
-
-/// Warns if an ingress rule blocks traffic from the internet to the port.
-pub async fn warn_if_closed(client: &Client, port: &ExposedPort) {
-    let request = ExplainPathRequest {
-        from: "internet".to_owned(),
-        to: port.public_address.clone(),
-        protocol: port.protocol.clone(),
-        port: port.public_port,
-    };
-    // The port exists, so a failure here must not fail the command.
-    if let Ok(path) = client.call("explain path", request).await
-        && path
-            .steps
-            .iter()
-            .any(|step| !step.passes && step.stage.starts_with("ingress"))
-    {
-        warn(&escape(&path.summary));
-    }
 }
 
 pub async fn unexpose(app: &App, Unexpose { target, port }: Unexpose) -> Result<()> {

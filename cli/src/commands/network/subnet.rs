@@ -99,6 +99,5 @@ async fn set_ipv6(
         public_ipv6,
     };
     let changed = client.call("update subnet", request).await?;
-    crate::output::progress::warn("existing instances keep their IPv6 addresses");
     app.output.row(&changed)
 }

@@ -1,7 +1,6 @@
 //! The `backup` commands, for disks. `cluster::backup` is for the cluster's state.
 
 pub mod args;
-pub mod relaunch;
 #[cfg(test)]
 mod test;
 
@@ -100,14 +99,10 @@ pub async fn create(
     mut request: CreateBackupRequest,
     take: Take,
 ) -> Result<()> {
-    let instance = request.source.clone().unwrap_or_default().instance;
-    let all_disks = request.all_disks;
     request.request_id = client.request_id();
     request.name = take.name.unwrap_or_default();
     let mut operations = [client.call("back up", request).await?];
-    if !instance.is_empty() && !all_disks {
-        volume::warn_of_left_out(client, &instance, "backup").await;
-    }
+
     if take.wait.no_wait {
         return app.output.list(&operations[0], &operations);
     }
@@ -206,7 +201,6 @@ async fn schedule(
     every_seconds: u64,
     keep: args::Keep,
 ) -> Result<()> {
-    let instance = source.instance.clone();
     let request = SetBackupScheduleRequest {
         request_id: client.request_id(),
         source: Some(source),
@@ -218,9 +212,7 @@ async fn schedule(
         all_disks,
     };
     let set = client.call("schedule backups", request).await?;
-    if !instance.is_empty() && !all_disks {
-        volume::warn_of_left_out(client, &instance, "schedule").await;
-    }
+
     app.output.row(&set)
 }
 

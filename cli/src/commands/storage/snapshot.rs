@@ -20,8 +20,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let snapshot = match verb {
         Verb::Create { name, from } => {
-            let snapshot = create(&client, name, from.clone()).await?;
-            super::volume::warn_of_left_out(&client, &from, "snapshot").await;
+            let snapshot = create(&client, name, from).await?;
             warn_if_crash_consistent(snapshot.disk_use());
             snapshot
         }

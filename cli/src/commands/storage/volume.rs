@@ -23,7 +23,6 @@ use super::backup;
 use crate::args::Confirm;
 use crate::commands::App;
 use crate::output::progress::Progress;
-use crate::output::progress::warn;
 
 /// A host repeats a failed update without end, so the command gives up for it.
 const PROBLEM_MAX: Duration = Duration::from_secs(30);
@@ -110,27 +109,6 @@ pub async fn get(client: &Client, name: &str) -> Result<Volume> {
     client.call("show volume", request).await
 }
 
-/// Names the volumes of an instance that a copy of its root disk lacks.
-pub async fn warn_of_left_out(client: &Client, instance: &str, copy: &str) {
-    match list(client, instance.to_owned(), Labels::new()).await {
-        Ok(attached) => {
-            let data = attached.volumes.iter().filter(|volume| !volume.is_root);
-            let names: Vec<&str> = data.map(|volume| volume.name.as_str()).collect();
-            if !names.is_empty() {
-                warn(&format!(
-                    "the {copy} has only the root disk, and not these volumes: {}; `cloudctl \
-                     backup create {instance} --all-disks` copies all",
-                    names.join(", ")
-                ));
-            }
-        }
-        // The copy exists, so the command has succeeded.
-        Err(_) => warn(&format!(
-            "the {copy} has only the root disk, and no volumes"
-        )),
-    }
-}
-
 /// `instance` is empty for all volumes.
 pub async fn list(
     client: &Client,
@@ -208,15 +186,7 @@ async fn detach(client: &Client, volume: String, force: bool) -> Result<Volume> 
         volume,
         force,
     };
-    let volume = client.call("detach volume", request).await?;
-    if volume.may_be_mounted {
-        warn(&format!(
-            "no guest agent in `{}` has confirmed that the volume is unmounted; if it is mounted, \
-             unwritten data is lost",
-            volume.instance_name
-        ));
-    }
-    Ok(volume)
+    client.call("detach volume", request).await
 }
 
 async fn update(

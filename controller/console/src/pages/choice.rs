@@ -34,19 +34,19 @@ pub async fn first_instances(visit: &Visit) -> Result<ListInstancesResponse> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    visit.client.call("list instances", request).await
+    visit.client.call("list servers", request).await
 }
 
 /// Returns the choice of an instance, as a required argument of the form's command.
 pub async fn instance(visit: &Visit) -> Result<Field> {
     let list = first_instances(visit).await?;
     let none = match list.instances.is_empty() {
-        true => "Launch an instance first",
-        false => "Choose an instance",
+        true => "Launch a server first",
+        false => "Choose a server",
     };
     let names = list.instances.into_iter().map(|instance| instance.name);
     Ok(
-        field("instance", "Instance", none, names, &list.next_page_token)
+        field("instance", "Server", none, names, &list.next_page_token)
             .required()
             .argument(),
     )

@@ -52,7 +52,7 @@ pub async fn existing(visit: &Visit, kind: &str) -> Result<String> {
     Ok(visit.client.call("show", request).await?.id)
 }
 
-fn area() -> Field {
+pub fn area() -> Field {
     Field::new(Control::Area, "labels", "Labels")
         .example("team=shop")
         .help("One `KEY=VALUE` on each line. Labels select resources, and divide the bill.")

@@ -21,7 +21,7 @@ const ROWS: usize = 6;
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page("/", show)
-            .menu(Menu::Top, 10, "Overview")
+            .menu(Menu::Overview, 10, "Overview")
             .shows_project("project"),
     ]
 }
@@ -32,9 +32,9 @@ async fn show(visit: Visit) -> Result<Page> {
         project::get(&visit, String::new()),
         newest(&visit.client, ListEventsRequest::default(), ROWS),
     )?;
-    let launch = visit.button(Role::Member, "Launch an instance", "/instances/launch");
+    let launch = visit.button(Role::Member, "Launch a server", "/instances/launch");
     let mut page = Page::new("Overview")
-        .summary("The costs, instances and recent activity of this project.")
+        .summary("The costs, servers and recent activity of this project.")
         .button(launch.primary());
     if visit.has(Role::ClusterAdmin) && project.name == "default" {
         page.cards = match owner_cards(&visit).await {
@@ -52,8 +52,8 @@ async fn show(visit: Visit) -> Result<Page> {
             .card(first_steps(&visit, used))
             .card(budget::spending(&budget)),
         _ => page
-            .card(budget::spending(&budget))
-            .card(instances(&visit).await?),
+            .card(instances(&visit).await?)
+            .card(budget::spending(&budget)),
     };
     let activity = Card::new("Recent activity")
         .button(Button::new("All events", "/audit"))
@@ -154,16 +154,16 @@ fn first_steps(visit: &Visit, used: Quota) -> Card {
     let launch = visit.button(Role::Member, "Launch", "/instances/launch");
     let steps = Table::new("First steps", &["Step", "State", "Actions"]).rows([
         step(
-            "1. Add an SSH key",
-            "You log in to instances with it.",
-            used.ssh_keys > 0,
-            add,
-        ),
-        step(
-            "2. Launch an instance",
+            "Launch a server",
             "You see its price before it starts.",
             false,
             launch,
+        ),
+        step(
+            "Add an SSH key, if you use SSH",
+            "The terminal in the browser needs none.",
+            used.ssh_keys > 0,
+            add,
         ),
     ]);
     Card::new("First steps").with(steps)
@@ -177,12 +177,12 @@ async fn instances(visit: &Visit) -> Result<Card> {
     list.instances
         .sort_by_key(|instance| Reverse(instance.created_at_ms));
     let title = match list.next_page_token.is_empty() {
-        true => "Recent instances",
-        false => "Instances",
+        true => "Recent servers",
+        false => "Servers",
     };
     list.instances.truncate(ROWS);
     let table = Table::from_views(title, &list.instances);
     Ok(Card::new(title)
-        .button(Button::new("All instances", "/instances"))
+        .button(Button::new("All servers", "/instances"))
         .with(table))
 }

@@ -2,3 +2,4 @@
 
 pub(crate) mod aws;
 pub(crate) mod site;
+pub(crate) mod webhook;

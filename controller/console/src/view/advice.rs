@@ -2,9 +2,9 @@
 
 /// Phrases and their replacements, applied in this order. A `*` stands for any text.
 const PHRASES: &[(&str, &str)] = &[
-    ("see `cloudctl budget show`", "see Bill, then Budget"),
-    ("`cloudctl budget show`", "the Budget tab under Bill"),
-    ("with `cloudctl budget set`", "under Bill, then Budget"),
+    ("see `cloudctl budget show`", "see Billing, then Budget"),
+    ("`cloudctl budget show`", "the Budget tab under Billing"),
+    ("with `cloudctl budget set`", "under Billing, then Budget"),
     ("`cloudctl project quota`", "the Overview"),
     ("`cloudctl start*`", "the Start button"),
     ("`cloudctl reboot *`", "the Reboot button"),
@@ -12,19 +12,16 @@ const PHRASES: &[(&str, &str)] = &[
     ("run `cloudctl unrescue`", "end the rescue"),
     (
         "`cloudctl unrescue *` ends that",
-        "end the rescue under Manage",
+        "end the rescue under Disks",
     ),
     ("run `cloudctl cd insert`", "insert one"),
     ("`cloudctl update NAME --unprotect`", "the Edit form"),
     (
         "`cloudctl show NAME` and `cloudctl logs NAME`",
-        "the Details and Log tabs",
+        "the Overview and Log tabs",
     ),
     ("see `cloudctl logs *`", "see the Log tab"),
-    (
-        "`cloudctl why NAME` shows",
-        "an instance's Timeline tab shows",
-    ),
+    ("`cloudctl why NAME` shows", "a server's History tab shows"),
     (
         "use --force; `cloudctl exec` needs no key",
         "select the checkbox",
@@ -33,7 +30,7 @@ const PHRASES: &[(&str, &str)] = &[
     ("run `cloudctl operation wait *` or", "wait, or run"),
     (
         "run `cloudctl operation cancel *`",
-        "cancel that under Operations",
+        "cancel that under Servers, then Operations",
     ),
     ("with `cloudctl volume*`", "under Volumes"),
     (
@@ -52,6 +49,26 @@ const PHRASES: &[(&str, &str)] = &[
         "see what uses it with `cloudctl list -o wide`,",
         "find what uses it,",
     ),
+    (
+        "; `cloudctl ssh-key attach *` adds one",
+        "; add one, or use the Terminal tab",
+    ),
+    (
+        "; `cloudctl backup create * --all-disks` copies all",
+        "; a backup under its Backups tab has all",
+    ),
+    (
+        "`cloudctl route-table list`",
+        "Networking, then Route tables",
+    ),
+    (
+        "`cloudctl security-group add-rule *`",
+        "the button Open the firewall",
+    ),
+    (
+        "until `cloudctl backup acknowledge`",
+        "until you release it",
+    ),
     ("names and ids: `cloudctl *`", ""),
     (
         "`cloudctl whoami` shows*PROJECT`",
@@ -68,7 +85,42 @@ pub fn for_browser(text: &str) -> String {
             text = replaced(&text, phrase, advice).unwrap_or(text);
         }
     }
-    text
+    with_servers(&text)
+}
+
+/// The console says "server" for what the API calls an instance. Names and commands stay as they are.
+pub fn with_servers(text: &str) -> String {
+    if !text.contains("nstance") {
+        return text.to_owned();
+    }
+    let reword = |word: &str| {
+        let bare = word
+            .trim_end_matches([' ', ',', '.', ';', ':'])
+            .trim_end_matches("'s");
+        match bare {
+            "instance" | "instances" => word.replace("instance", "server"),
+            "Instance" | "Instances" => word.replace("Instance", "Server"),
+            _ => word.to_owned(),
+        }
+    };
+    let spans = super::spans(text).map(|(is_code, span)| match is_code {
+        true => span.to_owned(),
+        false => String::from_iter(span.split_inclusive(' ').map(reword))
+            .replace(" an server", " a server"),
+    });
+    let text = Vec::from_iter(spans).join("`");
+    match text.strip_prefix("an server") {
+        Some(rest) => format!("a server{rest}"),
+        None => text,
+    }
+}
+
+/// Returns a valid name that resembles the text, such as `my-shop` for `My Shop`. It may be empty.
+pub fn name_like(text: &str) -> String {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let mut name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+    name.truncate(nube_types::limits::NAME_BYTES_MAX);
+    name.trim_end_matches('-').to_ascii_lowercase()
 }
 
 /// Replaces the first match of `phrase` with `advice`. Returns `None` if there is no match.
@@ -84,7 +136,7 @@ mod test {
     use nube_client::error::Error;
     use nube_proto::v1::Instance;
 
-    use super::for_browser;
+    use super::{for_browser, name_like};
     use crate::view::Problem;
 
     #[test]
@@ -95,7 +147,7 @@ mod test {
         );
         assert_eq!(
             for_browser("run `cloudctl operation wait 1` or `cloudctl operation cancel 1` first"),
-            "wait, or cancel that under Operations first"
+            "wait, or cancel that under Servers, then Operations first"
         );
         for kept in ["try `cloudctl ssh web`", "cut off at `cloudctl start w"] {
             assert_eq!(for_browser(kept), kept);
@@ -117,5 +169,20 @@ mod test {
         for note in nube_present::hardware::notes(&instance) {
             assert!(!for_browser(&note).contains("cloudctl"), "{note}");
         }
+    }
+
+    #[test]
+    fn instances_are_servers_except_in_names_and_commands() {
+        let text =
+            "an instance's disk: stop an instance `instance`, or my-instance. Instances stay";
+        let reworded = "a server's disk: stop a server `instance`, or my-instance. Servers stay";
+        assert_eq!(for_browser(text), reworded);
+    }
+
+    #[test]
+    fn a_suggested_name_is_valid() {
+        assert_eq!(name_like(" My Shop! "), "my-shop");
+        assert_eq!(name_like("日本"), "");
+        assert_eq!(name_like(&"ab ".repeat(40)).len(), 62);
     }
 }

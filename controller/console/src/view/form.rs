@@ -176,13 +176,17 @@ impl Form {
     }
 
     /// Fills in the visit's values, and lays the form out beside its preview and its command.
-    pub fn page(self, visit: &Visit, request_id: &str, problem: Option<Problem>) -> Page {
+    pub fn page(mut self, visit: &Visit, request_id: &str, problem: Option<Problem>) -> Page {
+        let warnings = visit.warnings.take().into_iter();
+        self.preview
+            .splice(..0, warnings.map(|text| Part::note(Tone::Warning, text)));
         let fields: Vec<Field> = self
             .fields
             .into_iter()
             .map(|field| field.filled(visit))
             .collect();
         let command = fields.iter().fold(self.command, Command::with_field);
+        let problem = problem.map(|problem| problem.at_one_of(&fields));
         let action = visit.link(&visit.path);
         let filled = Filled {
             token: visit.form_token(&action, request_id),
@@ -220,7 +224,13 @@ impl Filled {
     pub fn blames(&self, field: &Field) -> bool {
         self.problem
             .as_ref()
-            .is_some_and(|problem| problem.field == field.name)
+            .is_some_and(|problem| problem.field == field.name && field.control != Control::Hidden)
+    }
+
+    /// Returns the error unless it stands beside its field.
+    pub fn general_problem(&self) -> Option<&Problem> {
+        let is_beside_field = self.fields.iter().any(|field| self.blames(field));
+        self.problem.as_ref().filter(|_| !is_beside_field)
     }
 
     pub fn has_advanced(&self) -> bool {

@@ -6,8 +6,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Button, Control, Page, Part};
 use crate::guard::{SCREEN_POLICY, TERMINAL_POLICY};
-use crate::sitemap::{self, Entry};
+use crate::sitemap::{self, Tab};
 use crate::values::with_query;
+use crate::visit::base_of;
 use crate::visit::{Role, Visit};
 
 #[derive(Template)]
@@ -19,19 +20,65 @@ struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    fn menu(&self) -> Vec<(&'static str, &'static [Entry])> {
-        sitemap::menu(self.visit.has(Role::Operator))
+    /// Returns the first tab of each entry of the menu.
+    fn menu(&self) -> Vec<&'static Tab> {
+        let mut firsts = Vec::from_iter(sitemap::tabs(self.visit));
+        firsts.dedup_by_key(|tab| tab.menu);
+        firsts
     }
 
-    /// Returns whether the page lies at or below the path of a menu entry.
-    fn is_in(&self, section: &str) -> bool {
-        // The labels form serves all sections, so it counts as part of its parent page.
-        let path = match &self.page.parent {
-            Some(parent) if self.visit.path.starts_with("/labels/") => &parent.path,
-            _ => &self.visit.path,
-        };
-        let rest = path.strip_prefix(section);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    /// The operator's pages lead out of a customer's project.
+    fn link_to(&self, tab: &Tab) -> String {
+        match tab.menu.is_for_operators() {
+            true => tab.path.to_owned(),
+            false => self.visit.link(tab.path),
+        }
+    }
+
+    /// Returns the tab that the page lies under, or else the tab of its parent.
+    fn current_tab(&self) -> Option<&'static Tab> {
+        let parent = || sitemap::tab_above(&self.page.parent.as_ref()?.path);
+        sitemap::tab_above(&self.visit.path).or_else(parent)
+    }
+
+    fn is_in(&self, entry: &Tab) -> bool {
+        self.current_tab().is_some_and(|tab| tab.menu == entry.menu)
+    }
+
+    /// Returns the tabs of the page's menu entry, if the page is one of several.
+    fn section_tabs(&self) -> Vec<&'static Tab> {
+        let own = self.current_tab().filter(|tab| tab.path == self.visit.path);
+        let siblings =
+            sitemap::tabs(self.visit).filter(|tab| own.is_some_and(|own| own.menu == tab.menu));
+        Some(Vec::from_iter(siblings))
+            .filter(|tabs| tabs.len() > 1)
+            .unwrap_or_default()
+    }
+
+    /// Returns the name and the first page of each of the person's projects.
+    fn projects(&self) -> Vec<(&str, String)> {
+        let roles = self
+            .visit
+            .who
+            .person
+            .iter()
+            .flat_map(|person| &person.roles);
+        let names = roles
+            .map(|role| role.project_name.as_str())
+            .filter(|name| !name.is_empty());
+        names.map(|name| (name, base_of(name))).collect()
+    }
+
+    /// Returns whether only a role in the cluster lets the caller into the project of the URL.
+    fn is_guest(&self) -> bool {
+        let project = self.visit.who.project_name.as_str();
+        let is_member =
+            project == "default" || self.projects().iter().any(|(name, _)| *name == project);
+        self.visit.has(Role::Operator) && !self.visit.base.is_empty() && !is_member
+    }
+
+    fn has_filter(&self) -> bool {
+        self.has(|part| matches!(part, Part::Filter(_)))
     }
 
     fn is_at(&self, tab: &Button) -> bool {

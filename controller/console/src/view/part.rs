@@ -5,6 +5,7 @@ use std::fmt::Display;
 use nube_present::text;
 pub use nube_present::view::Tone;
 
+use super::Table;
 use super::{Button, Command, Field, Filled, Problem};
 use crate::visit::Visit;
 
@@ -118,6 +119,10 @@ pub fn class(tone: &Tone) -> String {
 pub struct Value {
     pub text: String,
     pub path: Option<String>,
+    /// A link that leaves the console.
+    pub url: Option<String>,
+    /// The id with which a checkbox selects the value's row.
+    pub selects: Option<String>,
     pub badge: Option<Tone>,
     pub is_code: bool,
     pub is_sentence: bool,
@@ -234,64 +239,5 @@ impl Meter {
             text: text.to_string(),
             share: limit.map(share),
         }
-    }
-}
-
-pub struct Table {
-    /// The table's name for screen readers.
-    pub label: String,
-    /// The heading and the CSS class of each column.
-    pub columns: Vec<(String, &'static str)>,
-    pub rows: Vec<Vec<Value>>,
-    pub next_page: Option<String>,
-}
-
-impl Table {
-    /// A heading that starts with `>` is that of a column of numbers. `Actions` is for buttons.
-    pub fn new(label: impl Display, headings: &[&'static str]) -> Self {
-        let column = |heading: &&'static str| match heading.strip_prefix('>') {
-            Some(heading) => (heading.to_owned(), "number"),
-            None if *heading == "Actions" => (heading.to_string(), "actions"),
-            None => (heading.to_string(), ""),
-        };
-        let columns = headings.iter().map(column).collect();
-        Self {
-            label: label.to_string(),
-            columns,
-            rows: Vec::new(),
-            next_page: None,
-        }
-    }
-
-    pub fn rows(mut self, rows: impl IntoIterator<Item = Vec<Value>>) -> Self {
-        self.rows.extend(rows);
-        self
-    }
-
-    pub fn paged(self, visit: &Visit, next_page_token: &str) -> Self {
-        Self {
-            next_page: visit.next_page(next_page_token),
-            ..self
-        }
-    }
-
-    /// Returns the table, or if it has no rows, what is missing and what to do next.
-    pub fn or_empty(self, title: impl Display, next: impl Display, button: Option<Button>) -> Part {
-        self.or(Part::empty(title, next, button))
-    }
-
-    /// Returns the table, or `empty` if it has no rows.
-    pub fn or(self, empty: Part) -> Part {
-        if self.rows.is_empty() {
-            empty
-        } else {
-            self.into()
-        }
-    }
-}
-
-impl From<Table> for Part {
-    fn from(table: Table) -> Self {
-        Self::Table(table)
     }
 }

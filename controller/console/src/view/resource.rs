@@ -2,6 +2,7 @@
 
 use nube_present::view::{self, Fields, List, View};
 
+use super::advice::with_servers;
 use super::{Button, Part, Table, Value};
 use crate::sitemap::place_of;
 use crate::visit::base_of;
@@ -37,7 +38,7 @@ impl From<Fields> for Part {
             if MESSAGES.contains(&label.as_str()) {
                 value.text = super::for_browser(&value.text);
             }
-            Some((label, Value::from_view(value)))
+            Some((with_servers(&label), Value::from_view(value)))
         });
         Self::Facts(facts.filter(|(_, value)| !value.is_empty()).collect())
     }
@@ -55,7 +56,10 @@ impl Table {
         for row in list.rows {
             let fields = row.0.into_iter().filter_map(|(heading, value)| {
                 let class = if heading.has(">") { "number" } else { "" };
-                Some(((heading.label()?, class), Value::from_view(value)))
+                Some((
+                    (with_servers(&heading.label()?), class),
+                    Value::from_view(value),
+                ))
             });
             // Every row has the same headings, so any row can supply the columns.
             let (columns, values) = fields.unzip();

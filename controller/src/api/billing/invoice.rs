@@ -13,6 +13,7 @@ use nube_types::Nanos;
 use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, Change, mutate};
+use crate::api::warning;
 use crate::archive::{Reader, with_reader};
 use crate::auth::{self, Caller, Permit};
 use crate::context::SharedContext;
@@ -223,8 +224,15 @@ impl InvoiceService for Service {
 
     async fn set_buyer(&self, request: Request<v1::SetBuyerRequest>) -> Reply<v1::BillingDetails> {
         let (permit, change) = mutate::take(request)?;
-        self.set(&permit, &change, |state| set_buyer(state, &permit, &change))
-            .await
+        let details = self
+            .set(&permit, &change, |state| set_buyer(state, &permit, &change))
+            .await?;
+        if details.get_ref().pending_buyer.is_some() {
+            warning::add(
+                "these details lower VAT, so they apply once the operator has approved them",
+            );
+        }
+        Ok(details)
     }
 
     async fn set_vat_rate(

@@ -16,6 +16,7 @@ use super::{launch, stream};
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::resolve;
 use crate::api::storage::image::create;
+use crate::api::warning;
 use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
 use crate::wire::{convert, field, status};
@@ -44,6 +45,8 @@ pub async fn clone(
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
     }
+    warning::if_volumes_are_left_out(&state, source.id, "clone");
+
     // Copy the disk, and register the copy as an image.
     let name = format!("clone-{:016x}", rand::random::<u64>());
     let image = RegisterImage {

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{clone, exec, launch, preview, resize, serial, stream, update};
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;
@@ -149,6 +150,7 @@ impl InstanceService for Service {
         request: Request<v1::LaunchInstancesRequest>,
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_launch);
         launch::catch_up(&self.context, permit.project, &change).await?;
         crate::api::network::uplink::probe_launch(&self.context, &permit, &change).await?;
         let launch = |state: &State| launch::command(&self.context, state, &permit, &change);
@@ -169,6 +171,7 @@ impl InstanceService for Service {
         request: Request<v1::CloneInstanceRequest>,
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_launch);
         let done = clone::clone(&self.context, &permit, &change).await?;
         launched(&done, &permit)
     }

@@ -23,6 +23,7 @@ use tonic::Status;
 
 use super::update;
 use crate::api::resolve;
+use crate::api::warning;
 use crate::placement;
 use crate::wire::{field, status};
 
@@ -171,6 +172,7 @@ pub fn check(
     let names = names(request)?;
     let labels = field::labels("labels", &request.labels)?;
     let user_data_sealed = user_data(context, project, &request.user_data)?;
+    warning::if_user_data_is_ignored(&request.user_data, image);
     let mut size = size(state, image, &request.instance_type)?;
     let volumes = volumes::check(state, caller, request, &mut size)?;
     let devices = devices::check(state, request, image, volumes.root)?;

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{instance, serial, stream};
 use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;
@@ -25,6 +26,9 @@ use crate::wire::{Reply, convert, status};
 const SCREENSHOT_MAX: Duration = Duration::from_secs(12);
 /// The names of the default rescue images, in order of preference.
 const RESCUE_IMAGES: [&str; 2] = ["rescue", "micro"];
+
+const MICRO_IS_LIMITED: &str =
+    "`micro` mounts only ext4 and FAT; `cloudctl image build rescue` adds more, and fsck";
 
 pub struct Service {
     pub context: SharedContext,
@@ -168,6 +172,14 @@ impl VmService for Service {
     ) -> Reply<v1::Instance> {
         self.change(request, |message, state, project| {
             let image = rescue_image(state, project, &message.image)?;
+            warning::if_without_key(resolve::instance(state, project, &message.instance)?);
+            if state
+                .images
+                .get(&image)
+                .is_some_and(|image| image.name().as_str() == "micro")
+            {
+                warning::add(MICRO_IS_LIMITED);
+            }
             Ok((&message.instance, Change::Rescue(image), message.force))
         })
         .await

@@ -148,10 +148,17 @@ impl ProjectService for Service {
     ) -> Reply<v1::ListProjectsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
+        // A key is confined to its project, but a person's login has all of the person's roles.
+        let person = caller
+            .login
+            .and(caller.principal)
+            .and_then(|id| state.principals.get(&id));
+        let has_role =
+            |project| person.is_some_and(|person| person.role_at(Some(project)).is_some());
         let projects = state
             .projects
             .iter()
-            .filter(|project| visible(&caller, project.id));
+            .filter(|project| visible(&caller, project.id) || has_role(project.id));
         let projects = projects
             .filter(|project| label::selects(&state, Kind::Project, project.id.0, &message.labels));
         let show = |project: &_| convert::project(&state, project);

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::convert::uplink::exposed_port as show;
@@ -69,6 +70,7 @@ fn target(state: &State, project: ProjectId, name: &str) -> Result<AddressTarget
 impl ExposedPortService for Service {
     async fn expose_port(&self, request: Request<v1::ExposePortRequest>) -> Reply<v1::ExposedPort> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_exposed_port);
         let project = permit.project;
         let service = service("port", &change.port)?;
         let public_port = (change.public_port > 0)

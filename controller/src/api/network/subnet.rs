@@ -11,6 +11,7 @@ use tonic::{Request, Response};
 
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
@@ -90,6 +91,7 @@ impl SubnetService for Service {
         request: Request<v1::SetSubnetPublicIpv6Request>,
     ) -> Reply<v1::Subnet> {
         let (permit, change) = mutate::take(request)?;
+        warning::add("existing instances keep their IPv6 addresses");
         let set = |state: &State| {
             let (_, subnet) =
                 resolve::subnet(state, permit.project, &change.network, &change.subnet)?;

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::api::cluster::operation;
 use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::replication::check::{self, Speed};
@@ -61,6 +62,19 @@ fn all_disks(is_requested: bool, source: Option<&v1::BackupSource>) -> Result<bo
     }
 }
 
+/// Warns if the source is an instance, whose volumes a copy without `all_disks` lacks.
+fn warn_of_left_out(
+    state: &State,
+    project: ProjectId,
+    source: Option<&v1::BackupSource>,
+    copy: &str,
+) {
+    let named = source.map(|source| resolve::instance(state, project, &source.instance));
+    if let Some(Ok(instance)) = named {
+        warning::if_volumes_are_left_out(state, instance.id, copy);
+    }
+}
+
 #[tonic::async_trait]
 impl BackupService for Service {
     async fn create_backup(
@@ -70,10 +84,14 @@ impl BackupService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::optional(&change.name, |name| field::name("name", name))?;
         let start = |state: &State| {
+            let origin = origin(state, permit.project, change.source.as_ref())?;
+            if !change.all_disks {
+                warn_of_left_out(state, permit.project, change.source.as_ref(), "backup");
+            }
             Ok(Command::StartBackup(StartBackup {
                 operation: OperationId(rand::random()),
                 project: permit.project,
-                origin: origin(state, permit.project, change.source.as_ref())?,
+                origin,
                 name: name.clone(),
                 reads_all: change.full,
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
@@ -163,9 +181,13 @@ impl BackupService for Service {
             weekly: change.keep_weekly,
         };
         let set = |state: &State| {
+            let origin = find(state)?;
+            if !change.all_disks {
+                warn_of_left_out(state, permit.project, change.source.as_ref(), "schedule");
+            }
             Ok(Command::SetBackupSchedule(SetBackupSchedule {
                 project: permit.project,
-                origin: find(state)?,
+                origin,
                 plan: Some((change.every_seconds, change.keep)),
                 retention: Some(retention).filter(|retention| *retention != Retention::default()),
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,

@@ -20,6 +20,7 @@ use crate::agents::desired;
 use crate::api::compute::{instance, stream};
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::sessions::attach::{Attached, FromGuest};
@@ -102,6 +103,7 @@ impl SnapshotService for Service {
         }
         let instance_id = instance.id;
         let version = format!("of {}", instance.name);
+        warning::if_volumes_are_left_out(&state, instance.id, "snapshot");
         let image = create::of_disk(
             &self.context,
             &state,

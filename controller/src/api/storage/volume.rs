@@ -18,6 +18,7 @@ use crate::agents::facts;
 use crate::api::compute::launch;
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::wire::convert::storage;
@@ -216,6 +217,12 @@ impl VolumeService for Service {
         let state = self.context.views.now();
         let volume = find(&state, &permit, &change.volume)?;
         let may_be_mounted = !change.force && may_be_mounted(&self.context, &state, volume).await?;
+        if may_be_mounted {
+            warning::add(
+                "no guest agent has confirmed that the volume is unmounted; if it is mounted, \
+                 unwritten data is lost",
+            );
+        }
         let detach = |_: &State| Ok(Command::DetachVolume(permit.project, volume.id));
         let mut answer = shown(
             &mutate(&self.context, &change, &permit, detach).await?,

@@ -241,7 +241,7 @@ fn bars(rows: &[&ReportRow], currency: &str) -> Group {
         let share = row.amount_nanos as f64 / largest.amount_nanos.max(1) as f64;
         let width = (share * (RIGHT - START - 90.0)).max(1.0);
         let y = BARS_TOP + at as f64 * BAR_PITCH;
-        let cost = amount(row.amount_nanos);
+        let cost = crate::text::cents(row.amount_nanos);
         group = group
             .add(label(MARGIN, y + 13.0, "start", &name))
             .add(area(START, y, width, 18.0, ACTUAL).set("rx", 2))

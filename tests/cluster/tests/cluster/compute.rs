@@ -3,3 +3,5 @@
 pub mod host_failure;
 pub mod replace;
 pub mod scaling_group;
+pub mod selection;
+pub mod warnings;

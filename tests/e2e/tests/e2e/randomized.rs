@@ -287,6 +287,26 @@ fn restored_disks_match_the_model() -> Result<()> {
     play(1, 0, false, history).map(drop)
 }
 
+#[test]
+#[ignore = "suite cluster"]
+fn maintenance_and_cluster_backups_match_the_model() -> Result<()> {
+    let history = |world: &mut World| {
+        let actions: [Action; 4] = [
+            disks::launch_with_volume,
+            hosts::maintain,
+            hosts::back_up_cluster,
+            hosts::maintain,
+        ];
+        for (step, action) in (1..).zip(actions) {
+            let played = action(world).with_context(|| format!("step {step}"))?;
+            ensure!(played.is_some(), "step {step} does not apply");
+        }
+        check::everything(world)?;
+        check::nothing_is_left(world)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
 /// In a new history, it is left to chance whether a fault follows them.
 #[test]
 #[ignore = "suite simulation"]

@@ -91,9 +91,6 @@ pub async fn buyer(app: &App, client: &Client, args: args::Buyer) -> Result<()> 
             discard_pending: args.reject,
         };
         details = client.call("buyer", request).await?;
-        if details.pending_buyer.is_some() {
-            warn("these details lower VAT, so they apply once the operator has approved them");
-        }
     }
     app.output.message(&details, |_| view(&details))
 }

@@ -11,6 +11,7 @@ use nube_proto::v1::{InstanceState, VolumeAttachment};
 use nube_types::{Labels, Mib, label};
 
 use crate::args::{parse_seconds, size};
+use crate::commands::compute::selection::Selection;
 use crate::complete;
 
 /// Launch instances from an image and wait until SSH responds.
@@ -378,9 +379,8 @@ pub struct Show {
 // No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Args)]
 pub struct Change {
-    /// Names or ids.
-    #[arg(value_name = "NAME", required = true, add = complete::names("instance"))]
-    pub instances: Vec<String>,
+    #[command(flatten)]
+    pub selection: Selection,
 
     /// Wait until the change is complete.
     #[arg(long)]
@@ -389,6 +389,16 @@ pub struct Change {
     /// Stop waiting after this long, 1 to 86400.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+pub struct Delete {
+    #[command(flatten)]
+    pub change: Change,
+
+    /// With --label: delete without asking.
+    #[arg(short, long, requires = "labels")]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -8,7 +8,8 @@ use jiff::{Timestamp, ToSpan};
 use nube_client::error::Result;
 use nube_present::bill::{self, Sum};
 use nube_present::chart;
-use nube_present::text::{amount, capitalized, duration, minute};
+use nube_present::text::cents;
+use nube_present::text::{capitalized, duration, minute};
 use nube_proto::v1::{
     Bill, BillLine, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
 };
@@ -20,37 +21,17 @@ use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile,
 use crate::visit::Visit;
 
 const MONTHS_OFFERED: usize = 24;
-/// Tables show a smaller positive cost only as less than this, which is 0.0001.
-const LISTED_NANOS_MIN: i64 = 100_000;
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/bill", show).menu(Menu::Account, 10, "Bill"),
+        Route::page("/bill", show).menu(Menu::Billing, 10, "Usage"),
         Route::page("/bill/lines/{id}", explain),
         Route::page("/bill/verify", verify),
     ]
 }
 
-/// Returns the heading and tabs that the billing pages share.
-pub fn section() -> Page {
-    Page::new("Bill")
-        .tab("Usage", "/bill")
-        .tab("Invoices", "/bill/invoices")
-        .tab("Budget", "/bill/budget")
-        .tab("Payment", "/bill/payment")
-        .tab("Prices", "/bill/prices")
-}
-
+/// Formats a total in cents. The explanation of a line has the exact figure.
 pub fn cost(nanos: i64, currency: &str) -> String {
-    format!("{} {currency}", amount(nanos))
-}
-
-/// Formats a cost for a table, where long runs of zeros make the rows hard to compare.
-pub fn listed_cost(nanos: i64, currency: &str) -> String {
-    match nanos {
-        1..LISTED_NANOS_MIN => format!("< {}", cost(LISTED_NANOS_MIN, currency)),
-        _ => cost(nanos, currency),
-    }
+    format!("{} {currency}", cents(nanos))
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -92,10 +73,10 @@ async fn show(visit: Visit) -> Result<Page> {
         let svg = chart::svg_without_totals(&report);
         summary = summary.with(Part::Picture { label, svg });
     }
-    Ok(section()
+    Ok(Page::new("Usage")
         .button(Button::new("Verify the bill", "/bill/verify"))
         .card(summary)
-        .card(lines(&visit, &bill)?)
+        .card(lines(&visit, &bill))
         .command(command)
         .every(30))
 }
@@ -189,18 +170,18 @@ fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
         false => bill::used(sum),
     };
     vec![
-        Value::link(name_of(line), path).detail(&line.resource_id),
+        Value::link(name_of(line), &path).detail(&line.resource_id),
         super::price::resource_title(&line.resource).into(),
         days.into(),
         bill::price(line).into(),
         Value::from(used).detail(minimum),
-        Value::from(listed_cost(sum.amount_nanos, currency)).detail(accruing),
+        Value::link(cost(sum.amount_nanos, currency), &path).detail(accruing),
     ]
 }
 
 /// Returns the card with the bill's lines, one row per day or per resource. The API returns the
 /// whole month, so this filters and pages it.
-fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
+fn lines(visit: &Visit, bill: &Bill) -> Card {
     let by_line = is_by_line(visit);
     let month = visit.get("month");
     let instance = visit.get("instance");
@@ -213,13 +194,12 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     // The largest amount comes first. Rows per day are ordered by the newest day before that.
     sums.sort_by_key(|sum| Reverse((by_line.then(|| sum.last.day.clone()), sum.amount_nanos)));
     let row = |sum: &Sum<'_>| line_row(sum, &month, &bill.currency);
-    let (shown, next) = visit.paginate(&sums)?;
     let headings = ["Name", "Billed as", "Day", ">Price", ">Used", ">Amount"];
     let advice =
         "Resources appear here as soon as they cost something. You can also choose another month.";
     let table = Table::new("Lines of the bill", &headings)
-        .rows(shown.iter().map(row))
-        .paged(visit, &next)
+        .rows(sums.iter().map(row))
+        .paged_in_order(visit, "")
         .or_empty("Nothing was used in this month", advice, None);
     let card = match [instance, resource].concat().as_str() {
         "" => Card::new("Lines"),
@@ -229,7 +209,7 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
             Card::new(format!("Lines of {name}")).button(show_all)
         }
     };
-    Ok(card.with(table))
+    card.with(table)
 }
 
 async fn explain(visit: Visit) -> Result<Page> {
@@ -245,7 +225,7 @@ async fn explain(visit: Visit) -> Result<Page> {
     let calculation = steps.fold(Card::new("Calculation").half(), Card::with);
     let details = Part::details(bill::explained(&line, explanation.price_effective_from_ms));
     let page = Page::new(format!("{} on {}", name_of(&line), line.day))
-        .parent("Bill", "/bill")
+        .parent("Usage", "/bill")
         .card(Card::new("Details").half().with(details))
         .card(calculation.with(Part::code("Formula", bill::formula(&explanation))))
         .command(command)
@@ -295,7 +275,7 @@ async fn verify(visit: Visit) -> Result<Page> {
         .summary(
             "Nube replayed its log, computed the usage again, and compared it with the ledger.",
         )
-        .parent("Bill", "/bill")
+        .parent("Usage", "/bill")
         .status(Value::badge(status, tone))
         .button(Button::new("Verify again", "/bill/verify"))
         .card(card.with(Part::details(bill::compared(&verdict))))

@@ -6,11 +6,14 @@ use nube_present::budget::{
     threshold,
 };
 use nube_present::text::{capitalized, money};
+use nube_proto::v1::Runway;
 use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest};
 
-use super::bill::{cost, section};
+use super::bill::cost;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
+use crate::view::for_browser;
 use crate::view::{
     Button, Card, Command, Control, Field, Form, Meter, Page, Part, Tile, Tone, Value,
 };
@@ -23,7 +26,7 @@ const HOURLY_STEP_NANOS: i64 = 100_000;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, show),
+        Route::page(PATH, show).menu(Menu::Billing, 30, "Budget"),
         Route::action("/bill/budget/set", set_form, set),
         Route::action("/bill/budget/delete", delete_form, delete),
     ]
@@ -70,7 +73,7 @@ pub fn spending(budget: &Budget) -> Card {
 pub fn card(visit: &Visit, budget: &Budget) -> Card {
     let mut card = Card::new("Monthly budget");
     if budget.monthly_nanos == 0 {
-        let next = "A budget warns you, and can stop instances before they cost more.";
+        let next = "A budget warns you, and can stop servers before they cost more.";
         card = card.with(Part::empty(
             "No budget",
             next,
@@ -101,9 +104,18 @@ pub fn card(visit: &Visit, budget: &Budget) -> Card {
             .with(Part::facts([("Thresholds", thresholds)]));
     }
     match &budget.runway {
-        Some(left) => card.with(Part::text(capitalized(&runway(left)) + ".")),
+        Some(left) => card.with(Part::text(funds(left))),
         None => card,
     }
+}
+
+/// Says how long the credit or the budget lasts.
+pub fn funds(left: &Runway) -> String {
+    let vat = match left.is_credit {
+        true => " A payment includes VAT, and this figure does not.",
+        false => "",
+    };
+    format!("{}.{vat}", capitalized(&for_browser(&runway(left))))
 }
 
 fn set_button(visit: &Visit, label: &str) -> Button {
@@ -113,7 +125,7 @@ fn set_button(visit: &Visit, label: &str) -> Button {
 async fn show(visit: Visit) -> Result<Page> {
     let budget = get(&visit).await?;
     let delete = visit.button(Role::Admin, "Remove budget", "/bill/budget/delete");
-    let page = section()
+    let page = Page::new("Budget")
         .button(delete.disabled_if(budget.monthly_nanos == 0, "There is no budget"))
         .card(spending(&budget))
         .card(card(&visit, &budget))
@@ -133,7 +145,7 @@ async fn show(visit: Visit) -> Result<Page> {
         "Credit"
     };
     Ok(page.card(Card::new(title).with(Part::facts([
-        ("Paid", amount(paid)),
+        ("Paid", amount(paid).detail("With VAT")),
         ("Granted", amount(granted)),
         ("Balance", amount(budget.balance_nanos)),
     ]))))
@@ -175,7 +187,7 @@ async fn set_form(visit: Visit) -> Result<Form> {
         .help("One percentage. Starts are refused too. Leave it empty for no limit.")
         .initially(limit(BudgetAction::Refuse))
         .flag("--refuse");
-    let stop = Field::text("stop", "Stop all instances at (%)")
+    let stop = Field::text("stop", "Stop all servers at (%)")
         .help("One percentage. Disks are kept. Leave it empty for no limit.")
         .initially(limit(BudgetAction::Stop))
         .flag("--stop");

@@ -3,18 +3,21 @@
 use nube_client::error::{Error, Result};
 use nube_present::budget::parse_positive_amount;
 use nube_present::resource::billing::account::select;
+use nube_present::resource::identity::principal::Member;
 use nube_present::text::money;
 use nube_present::view::View;
 use nube_proto::v1::{
     AccessRole, AddCreditRequest, CreateProjectRequest, ListAccountsRequest, ListAccountsResponse,
     Party, SetBuyerRequest, SetChargeRequest, SetPrepaidRequest, SetSuspendedRequest,
 };
+use nube_proto::v1::{ListInstancesRequest, ListPrincipalsRequest};
 use nube_types::Nanos;
 
 use super::bill::cost;
 use super::{party, sales};
 use crate::action::Done;
 use crate::pages::cluster::controller::require_operator;
+use crate::pages::identity::project;
 use crate::pages::identity::project_member;
 use crate::route::Route;
 use crate::sitemap::Menu;
@@ -87,9 +90,8 @@ pub fn totals(list: &ListAccountsResponse) -> Part {
 async fn list(visit: Visit) -> Result<Page> {
     let mut list = accounts(&visit, "").await?;
     select(&mut list.accounts, &visit.get("search"));
-    let (shown, next) = visit.paginate(&list.accounts)?;
-    let table = Table::from_views("Customers", shown)
-        .paged(&visit, &next)
+    let table = Table::from_views("Customers", &list.accounts)
+        .paged_in_order(&visit, "")
         .or(Part::text("No customer matches."));
     Ok(Page::new("Customers")
         .summary(format!(
@@ -132,7 +134,6 @@ async fn show(visit: Visit) -> Result<Page> {
     let mut page = Page::new(&account.project_name)
         .parent("Customers", LIST)
         .status(Value::from_view(account.summary()))
-        .button(Button::new("Members", "/members"))
         .button(Button::new("This month's draft", "/bill/invoices/draft"))
         .button(button(if account.suspension.is_empty() {
             ("Suspend", "suspend")
@@ -154,11 +155,40 @@ async fn show(visit: Visit) -> Result<Page> {
                 .with(party::facts(details.pending_buyer)),
         );
     }
-    let invoices = sales::table(&visit, &sales::fetch(&visit, false).await?)?;
+    let invoices = sales::table(&visit, &sales::fetch(&visit, false).await?);
+    page.cards.extend(holdings(&visit).await?);
     Ok(page
         .card(Card::new("Invoices").with(invoices))
         .command(Command::new("credit show"))
         .watch(&["event"]))
+}
+
+/// Returns the cards with the customer's people, servers and quota.
+async fn holdings(visit: &Visit) -> Result<[Card; 3]> {
+    let (principals, project, instances) = tokio::try_join!(
+        visit
+            .client
+            .all("list members", ListPrincipalsRequest::default()),
+        project::get(visit, String::new()),
+        visit.page_of("list servers", ListInstancesRequest::default()),
+    )?;
+    let members = Member::all(&principals.principals, &project.id);
+    let people = Table::from_views("People", &members)
+        .or(Part::text("Nobody has accepted an invitation yet."));
+    let servers =
+        Table::from_views("Servers", &instances.instances).or(Part::text("There is none."));
+    Ok([
+        Card::new("People")
+            .half()
+            .button(Button::new("Members", "/members"))
+            .with(people),
+        Card::new("Servers")
+            .button(Button::new("All servers", "/instances"))
+            .with(servers),
+        Card::new("Quota")
+            .button(project::quota_button(visit, &project))
+            .with(project::meters(&project)),
+    ])
 }
 
 async fn invite_form(visit: Visit) -> Result<Form> {
@@ -241,17 +271,17 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
                 .field(description.argument())
         }
         Change::Prepaid(true) => {
-            let summary = "Instances stop when the balance reaches zero, so add credit first.";
+            let summary = "Servers stop when the balance reaches zero, so add credit first.";
             let command = Command::new("credit prepaid on");
             form("Require prepayment", command, summary)
         }
         Change::Prepaid(false) => {
-            let summary = "Instances keep running without credit.";
+            let summary = "Servers keep running without credit.";
             let command = Command::new("credit prepaid off");
             form("End prepayment", command, summary)
         }
         Change::Suspended(true) => {
-            let summary = "All instances stop, and nothing can be started or created. Disks are \
+            let summary = "All servers stop, and nothing can be started or created. Disks are \
                            kept and billed.";
             let command = Command::new("customer suspend").argument(name);
             form("Suspend", command, summary)
@@ -263,7 +293,7 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
             form(
                 "Resume",
                 command,
-                "The customer can start the instances again.",
+                "The customer can start the servers again.",
             )
         }
         Change::Approved(false) => {

@@ -5,15 +5,15 @@ use nube_present::invoice::{self, Document};
 use nube_present::resource::billing::invoice::status;
 use nube_proto::v1::{GetInvoiceRequest, Invoice, ListInvoicesRequest};
 
-use super::bill::section;
 use crate::route::{Download, Route};
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Button, Card, Command, Page, Part, Table, Value};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/bill/invoices", list),
+        Route::page("/bill/invoices", list).menu(Menu::Billing, 20, "Invoices"),
         Route::page("/bill/invoices/{id}", show).shows("invoice"),
         Route::download("/bill/invoices/{id}/pdf", pdf),
         Route::download("/bill/invoices/{id}/ubl", ubl),
@@ -31,9 +31,9 @@ async fn list(visit: Visit) -> Result<Page> {
     let draft = Button::new("This month's draft", path("draft"));
     let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
     let table = Table::with_actions("Invoices", &list.invoices, pdf)
-        .paged(&visit, &list.next_page_token)
+        .paged_in_order(&visit, &list.next_page_token)
         .or_empty("No invoices yet in this project", next, Some(draft.clone()));
-    Ok(section()
+    Ok(Page::new("Invoices")
         .button(draft)
         .card(Card::untitled().with(table))
         .command(Command::new("invoice list"))

@@ -8,11 +8,12 @@ use nube_proto::v1::{
 };
 use nube_types::amount::parse_basis_points;
 
-use super::bill::{cost, section};
+use super::bill::cost;
 use super::budget;
 use crate::action::Done;
 use crate::pages::cluster::controller::require_operator;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Tone};
 use crate::visit::{Role, Visit};
 
@@ -56,7 +57,7 @@ const DETAILS: [Detail; 10] = [
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, show),
+        Route::page(PATH, show).menu(Menu::Billing, 40, "Payment"),
         Route::action("/bill/details", buyer_form, set_buyer),
         Route::action("/site/seller", seller_form, set_seller),
     ]
@@ -111,7 +112,7 @@ async fn show(visit: Visit) -> Result<Page> {
     ];
     let table =
         Table::from_views("Unpaid invoices", &unpaid.invoices).or(Part::text("Nothing is due."));
-    Ok(section()
+    Ok(Page::new("Payment")
         .card(
             Card::new("How to pay")
                 .half()

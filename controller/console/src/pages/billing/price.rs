@@ -24,7 +24,7 @@ const PROJECTS_PREVIEWED: usize = 10;
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(PATH, show).menu(Menu::Business, 40, "Prices"),
-        Route::page("/bill/prices", price_list),
+        Route::page("/bill/prices", price_list).menu(Menu::Billing, 50, "Prices"),
         Route::action("/prices/cancel", cancel_form, cancel),
         Route::action("/prices/{id}/change", change_form, change),
     ]
@@ -145,7 +145,7 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
         Value::buttons(labels.map(|label| button(label, &size.name)))
     };
     // The price comes from the book, because a type's own is discounted and lacks caps and tiers.
-    let type_table = Table::from_views("Instance types", &types)
+    let type_table = Table::from_views("Server types", &types)
         .column(">Price", types.iter().map(|size| price(&size.name)))
         .column("Actions", types.iter().map(actions));
     let resources = current
@@ -182,7 +182,7 @@ async fn price_list(visit: Visit) -> Result<Page> {
     let [types, others] = tables(&visit, &book, false).await?;
     // Customers see all terms but the first, which is the version's number.
     let terms = book.versions.first().into_iter().flat_map(terms).skip(1);
-    Ok(super::bill::section()
+    Ok(Page::new("Prices")
         .summary("Prices are without VAT, and billed by the second.")
         .card(Card::new("Servers").with(types))
         .card(Card::new("Storage and network").half().with(others))
@@ -209,7 +209,7 @@ async fn show(visit: Visit) -> Result<Page> {
         );
     }
     Ok(page
-        .card(Card::new("Instance types").with(type_table))
+        .card(Card::new("Server types").with(type_table))
         .card(Card::new("Other resources").half().with(others))
         .card(Card::new("Terms").half().with(Part::facts(terms(&current))))
         .command(Command::new("price show"))

@@ -23,7 +23,7 @@ const PATH: &str = "/invoices";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(PATH, list).menu(Menu::Business, 20, "Invoices"),
-        Route::page("/all-instances", instances).menu(Menu::Business, 30, "All instances"),
+        Route::page("/all-instances", instances).menu(Menu::Business, 30, "All servers"),
         Route::download("/invoices/csv", csv),
         Route::variant("/invoices/{id}/paid", true, (paid_form, set_paid)),
         Route::variant("/invoices/{id}/unpaid", false, (paid_form, set_paid)),
@@ -47,8 +47,7 @@ pub async fn fetch(visit: &Visit, all_projects: bool) -> Result<Vec<Invoice>> {
         .collect())
 }
 
-pub fn table(visit: &Visit, invoices: &[Invoice]) -> Result<Part> {
-    let (shown, next) = visit.paginate(invoices)?;
+pub fn table(visit: &Visit, invoices: &[Invoice]) -> Part {
     let actions = |invoice: &Invoice| {
         let button = |label: &str, verb: &str| {
             let path = format!("{PATH}/{}/{verb}", invoice.number);
@@ -66,17 +65,16 @@ pub fn table(visit: &Visit, invoices: &[Invoice]) -> Result<Part> {
         }
         Value::buttons(buttons)
     };
-    let table = Table::from_views("Invoices", shown)
+    let table = Table::from_views("Invoices", invoices)
         .column(
             "Customer",
-            shown
+            invoices
                 .iter()
                 .map(|invoice| Value::from(&invoice.project_name)),
         )
-        .column("Actions", shown.iter().map(actions));
-    Ok(table.paged(visit, &next).or(Part::text(
-        "There is no such invoice. They are issued after each month.",
-    )))
+        .column("Actions", invoices.iter().map(actions));
+    let none = Part::text("There is no such invoice. They are issued after each month.");
+    table.paged_in_order(visit, "").or(none)
 }
 
 async fn list(visit: Visit) -> Result<Page> {
@@ -94,7 +92,7 @@ async fn list(visit: Visit) -> Result<Page> {
             Field::text("month", "Month").example("YYYY-MM"),
         ],
     );
-    let table = table(&visit, &fetch(&visit, true).await?)?;
+    let table = table(&visit, &fetch(&visit, true).await?);
     let command = Command::new("invoice list --all-projects")
         .option("--month", &month)
         .switch("--unpaid", only == "unpaid")
@@ -216,7 +214,7 @@ async fn instances(visit: Visit) -> Result<Page> {
         let name = names.get(project_id).copied().unwrap_or(project_id);
         Value::link(name, "/customer")
     });
-    let table = Table::from_views("All instances", &list.instances)
+    let table = Table::from_views("All servers", &list.instances)
         .column("Customer", owners)
         .in_projects(
             list.instances
@@ -224,12 +222,12 @@ async fn instances(visit: Visit) -> Result<Page> {
                 .map(|instance| instance.project_id.as_str()),
         )
         .paged(&visit, &list.next_page_token)
-        .or(Part::text("No instance matches."));
+        .or(Part::text("No server matches."));
     let filter = Part::filter(
         &visit,
         [Field::text("search", "Search").example("Name, id or address")],
     );
-    Ok(Page::new("All instances")
+    Ok(Page::new("All servers")
         .card(Card::untitled().with(filter).with(table))
         .command(Command::new("list --all-projects").option("--search", visit.get("search")))
         .every(30))

@@ -10,7 +10,7 @@ use crate::view::{Card, Choice, Command, Field, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/audit", list).menu(Menu::Account, 40, "Audit")]
+    vec![Route::page("/audit", list).menu(Menu::Access, 50, "Audit")]
 }
 
 /// Returns the path of the events of a resource that belongs to the cluster.
@@ -33,7 +33,7 @@ async fn list(visit: Visit) -> Result<Page> {
         all_projects,
         ..Default::default()
     };
-    let list = visit.list("list events", request).await?;
+    let list = visit.page_of("list events", request).await?;
     let scopes = [
         Choice::new("", "This project"),
         Choice::new("1", "All projects and the cluster"),
@@ -45,7 +45,7 @@ async fn list(visit: Visit) -> Result<Page> {
         Field::text("resource", "Resource").example("Name or id"),
         Field::text("actor", "Actor").example("user/alice"),
     ];
-    let table = Table::from_views("Events", &list.events).paged(&visit, &list.next_page_token);
+    let table = Table::from_views("Events", &list.events).continued(&visit, &list.next_page_token);
     let mut card = Card::untitled().with(Part::filter(&visit, filters.into_iter().chain(scope)));
     // A page of archived events may be empty although more follow.
     card = match list.next_page_token.is_empty() {

@@ -69,7 +69,7 @@ async fn show(visit: Visit) -> Result<Page> {
         ),
         Access::Loopback(_) => (
             cluster::check(&answers),
-            "Checks of the controllers, the hosts, this project's instances and the prices.",
+            "Checks of the controllers, the hosts, this project's servers and the prices.",
         ),
     };
     match cluster::can_read(&answers) {

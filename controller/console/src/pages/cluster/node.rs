@@ -78,7 +78,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let table = Table::with_actions("Hosts", &list.nodes, |host| [drain_button(host)])
         .paged(&visit, &list.next_page_token)
         .or_empty("No hosts yet", next, None);
-    let mut page = Page::new("Hosts").summary("The hosts that run instances.");
+    let mut page = Page::new("Hosts").summary("The hosts that run servers.");
     if !list.nodes.is_empty() {
         let shows_all_hosts = list.next_page_token.is_empty() && !visit.is_checked("page");
         let title = match shows_all_hosts {
@@ -160,7 +160,7 @@ async fn drain_form(visit: Visit) -> Result<Form> {
         .argument(&host.name)
         .switch("--evacuate", evacuates)
         .switch("--cold", cold);
-    let label = format!("Its {}", plural(host.instances as usize, "instance"));
+    let label = format!("Its {}", plural(host.instances as usize, "server"));
     let instances = Field::new(Control::Radios, "instances", label).choices([
         Choice::new("keep", "Keep them here").detail("They keep running."),
         Choice::new("move", "Move them").detail("VMs keep running. Containers restart."),
@@ -168,7 +168,7 @@ async fn drain_form(visit: Visit) -> Result<Form> {
     ]);
     Ok(
         Form::new(format!("Drain {}", host.name), "Drain host", command)
-            .summary("No new instances are placed on a drained host.")
+            .summary("No new servers are placed on a drained host.")
             .parent(&host.name, path(&host.id))
             .field(instances),
     )
@@ -203,9 +203,7 @@ async fn undrain_form(visit: Visit) -> Result<Form> {
     Ok(
         Form::new(format!("Undrain {}", host.name), "Undrain host", command)
             .parent(&host.name, path(&host.id))
-            .note(Part::text(
-                "New instances may be placed on this host again.",
-            )),
+            .note(Part::text("New servers may be placed on this host again.")),
     )
 }
 
@@ -220,6 +218,6 @@ async fn undrain(visit: Visit) -> Result<Done> {
         .await?;
     Ok(Done::go(
         path(&host.id),
-        format!("`{}` takes new instances again.", host.name),
+        format!("`{}` takes new servers again.", host.name),
     ))
 }

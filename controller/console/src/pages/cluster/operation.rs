@@ -9,10 +9,12 @@ use nube_proto::v1::{
     CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationKind,
     OperationState, StartCopyRequest,
 };
+use nube_types::InstanceId;
 
 use crate::action::Done;
 use crate::route::Route;
 use crate::sitemap::Menu;
+use crate::sitemap::place_of;
 use crate::values::segment;
 use crate::view::{Button, Card, Command, Form, Meter, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -21,7 +23,7 @@ const PATH: &str = "/operations";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list).menu(Menu::Compute, 60, "Operations"),
+        Route::page(PATH, list).menu(Menu::Servers, 40, "Operations"),
         Route::page("/operations/{id}", show).shows("operation"),
         Route::action("/operations/{id}/cancel", cancel_form, cancel),
     ]
@@ -75,8 +77,7 @@ async fn get(visit: &Visit) -> Result<Operation> {
 async fn list(visit: Visit) -> Result<Page> {
     let mut operations = all(&visit, false).await?;
     operations.sort_by_key(|operation| std::cmp::Reverse(operation.created_at_ms));
-    let (shown, next) = visit.paginate(&operations)?;
-    let table = Table::from_views("Operations", shown).paged(&visit, &next);
+    let table = Table::from_views("Operations", &operations).paged_in_order(&visit, "");
     Ok(Page::new("Operations")
         .summary("Imports, copies, backups and moves of the last day.")
         .card(Card::untitled().with(table.or(Part::text("There were none."))))
@@ -90,7 +91,15 @@ async fn show(visit: Visit) -> Result<Page> {
         OperationKind::Import => Button::new("Show images", "/images"),
         OperationKind::Snapshot => Button::new("Show snapshots", "/snapshots"),
         OperationKind::Backup => Button::new("Show backups", "/volumes/backups"),
-        _ => Button::new("Show instances", "/instances"),
+        OperationKind::Restore | OperationKind::Move
+            if operation.resource_id.starts_with(InstanceId::PREFIX) =>
+        {
+            Button::new(
+                "Show the server",
+                place_of("instance", &operation.resource_id),
+            )
+        }
+        _ => Button::new("Show servers", "/instances"),
     };
     let progress = match operation.state() {
         OperationState::Running => progress(&operation),

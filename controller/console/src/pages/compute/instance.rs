@@ -1,17 +1,22 @@
 //! Instances: the list, and what the tabs and forms of one instance share.
 
 mod activity;
+mod backup;
 mod change;
 mod copy;
 mod details;
+mod disk;
 mod media;
+pub mod network;
 mod power;
 mod screen;
+mod selection;
 mod sleep;
 
 use nube_client::error::Result;
 use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
 use nube_present::resource::compute::instance::{state, word};
+use nube_proto::v1::ListInstancesResponse;
 use nube_proto::v1::{
     DesiredState, GetInstanceRequest, Instance, InstanceKind, InstanceState, ListInstancesRequest,
 };
@@ -21,10 +26,13 @@ use crate::action::Done;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::values::segment;
-use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
+use crate::view::Problem;
+use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Value};
 use crate::visit::{Role, Visit};
 
 const PROTECTED: &str = "It is protected; edit it first";
+/// The API counts an instance that is asleep as running.
+const ASLEEP: &str = "asleep";
 const STATES: [InstanceState; 8] = [
     InstanceState::Running,
     InstanceState::Stopped,
@@ -39,7 +47,7 @@ const STATES: [InstanceState; 8] = [
 pub fn routes() -> Vec<Route> {
     use power::{form, submit};
     let routes = vec![
-        Route::page("/instances", list).menu(Menu::Compute, 10, "Instances"),
+        Route::page("/instances", list).menu(Menu::Servers, 10, "Servers"),
         Route::page("/instances/{id}", details::show).shows("instance"),
         Route::page("/instances/{id}/usage", activity::usage),
         Route::page("/instances/{id}/timeline", activity::timeline),
@@ -79,10 +87,19 @@ pub fn routes() -> Vec<Route> {
             copy::cancel,
         ),
     ];
-    [routes, media::routes(), screen::routes(), sleep::routes()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        routes,
+        backup::routes(),
+        disk::routes(),
+        media::routes(),
+        network::routes(),
+        screen::routes(),
+        selection::routes(),
+        sleep::routes(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 pub fn is_container(instance: &Instance) -> bool {
@@ -97,7 +114,7 @@ pub fn done(instance: &Instance, notice: &str) -> Done {
     Done::go(path(instance, ""), format!("{notice} `{}`.", instance.name))
 }
 
-fn path(instance: &Instance, rest: &str) -> String {
+pub fn path(instance: &Instance, rest: &str) -> String {
     format!("/instances/{}{rest}", segment(&instance.id))
 }
 
@@ -110,17 +127,21 @@ fn command(verb: &'static str, instance: &Instance) -> Command {
 }
 
 async fn get(visit: &Visit) -> Result<Instance> {
+    fetch(visit, visit.parameter("id")).await
+}
+
+async fn fetch(visit: &Visit, instance: String) -> Result<Instance> {
     let request = GetInstanceRequest {
-        instance: visit.parameter("id"),
+        instance,
         with_user_data_state: false,
         with_boot_state: false,
         with_sleep_state: false,
     };
-    visit.client.call("show instance", request).await
+    visit.client.call("show server", request).await
 }
 
 fn form(instance: &Instance, label: &str, command: Command) -> Form {
-    titled_form(instance, &format!("{label} instance"), label, command)
+    titled_form(instance, &format!("{label} server"), label, command)
 }
 
 /// Returns a form about an instance, whose name is appended to the title.
@@ -155,15 +176,18 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
         false => offer("Sleep", "/sleep").disabled_if(!is_running, "It is not running"),
     };
     let page = Page::new(&instance.name)
-        .parent("Instances", "/instances")
+        .parent("Servers", "/instances")
         .status(Value::from_view(state(instance)))
         .button(power)
         .button(sleep)
         .button(offer("Reboot", "/reboot").disabled_if(!is_running, "It is not running"))
         .button(delete.danger())
-        .tab("Details", path(instance, ""))
-        .tab("Usage", path(instance, "/usage"))
-        .tab("Timeline", path(instance, "/timeline"))
+        .tab("Overview", path(instance, ""))
+        .tab("Graphs", path(instance, "/usage"))
+        .tab("Backups", path(instance, "/backups"))
+        .tab("Network", path(instance, "/network"))
+        .tab("Disks", path(instance, "/disks"))
+        .tab("History", path(instance, "/timeline"))
         .tab("Log", path(instance, "/log"))
         .tab("Terminal", path(instance, "/terminal"))
         .watch(&["instance"]);
@@ -173,49 +197,78 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
     }
 }
 
-async fn list(visit: Visit) -> Result<Page> {
-    let wanted = STATES
-        .into_iter()
-        .find(|state| word(*state) == visit.values.get("state"));
-    let include_deleted = wanted == Some(InstanceState::Deleted);
+/// Fetches the instances that the URL's filters select.
+async fn filtered(visit: &Visit) -> Result<ListInstancesResponse> {
+    let chosen = visit.values.get("state");
+    let state = STATES.into_iter().find(|state| word(*state) == chosen);
     let request = ListInstancesRequest {
         search: visit.get("search"),
-        state: wanted.unwrap_or_default().into(),
-        include_deleted,
+        labels: visit
+            .parse("label", nube_types::label::parse)?
+            .unwrap_or_default(),
+        state: state.unwrap_or_default().into(),
+        include_deleted: state == Some(InstanceState::Deleted),
         ..Default::default()
     };
-    let is_filtered = wanted.is_some() || !request.search.is_empty() || visit.is_checked("page");
-    let mut list = visit.list("list instances", request).await?;
-    list.instances.sort_by(|a, b| a.name.cmp(&b.name));
-    let launch = launch::button(&visit, "Launch an instance", "").primary();
+    if chosen != ASLEEP {
+        return visit.list("list servers", request).await;
+    }
+    let mut list = visit.client.all("list servers", request).await?;
+    list.instances.retain(Instance::is_asleep);
+    Ok(list)
+}
+
+fn filter(visit: &Visit) -> Part {
+    let words = STATES.map(word).into_iter().chain([ASLEEP.to_owned()]);
+    Part::filter(
+        visit,
+        [
+            Field::text("search", "Search").example("Name, id or address"),
+            Field::select("state", "State", [Choice::new("", "any")])
+                .choices(words.map(Choice::plain)),
+            Field::text("label", "Label").example("app=shop"),
+        ],
+    )
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let mut card = Card::untitled();
+    let list = match filtered(&visit).await {
+        Err(error) if !error.field().is_empty() => {
+            card = card.with(Part::Problem(Problem::from_error(&error)));
+            ListInstancesResponse::default()
+        }
+        list => list?,
+    };
+    let is_filtered = ["search", "state", "label", "page"]
+        .iter()
+        .any(|name| visit.is_checked(name));
+
+    let launch = launch::button(&visit, "Launch a server", "").primary();
     let empty = match is_filtered {
         true => {
-            let show_all = Button::new("Show all instances", "/instances");
+            let show_all = Button::new("Show all servers", "/instances");
             Part::empty(
-                "No instance matches",
-                "Change the search or the state.",
+                "No server matches",
+                "Change or clear the filters.",
                 Some(show_all),
             )
         }
         false => {
             let next = "Launch a VM or a container. You see its price before it starts.";
-            Part::empty("No instances yet", next, Some(launch.clone()))
+            Part::empty("No servers yet", next, Some(launch.clone()))
         }
     };
-    let mut card = Card::untitled();
     if is_filtered || !list.instances.is_empty() {
-        let search = Field::text("search", "Search").example("Name, id or address");
-        let states = Field::select("state", "State", [Choice::new("", "any")])
-            .choices(STATES.map(|state| Choice::plain(word(state))));
-        card = card.with(Part::filter(&visit, [search, states]));
+        card = card.with(filter(&visit));
     }
-    let table = Table::from_views("Instances", &list.instances)
+    let table = selection::offer(&visit, &list.instances)
         .paged(&visit, &list.next_page_token)
         .or(empty);
-    Ok(Page::new("Instances")
+    Ok(Page::new("Servers")
         .summary("The VMs and containers of this project.")
         .button(launch)
         .card(card.with(table))
-        .command(Command::new("list").switch("--all", include_deleted))
+        .command(Command::new("list").switch("--all", visit.get("state") == "deleted"))
         .watch(&["instance"]))
 }

@@ -27,7 +27,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
         ("disk_mib", "Disk", "160 GiB", "--disk"),
         ("price", "Price per hour", "0.24", "--price"),
     ];
-    let form = Form::new("Add an instance type", "Add type", "type create")
+    let form = Form::new("Add a server type", "Add type", "type create")
         .summary("Its sizes never change.")
         .parent("Prices", "/prices");
     let form = fields
@@ -80,7 +80,7 @@ async fn retire_form(visit: Visit, retired: bool) -> Result<Form> {
         label,
         Command::new(subcommand).argument(&name),
     )
-    .summary("Existing instances keep their type and its price.")
+    .summary("Existing servers keep their type and its price.")
     .parent("Prices", "/prices"))
 }
 

@@ -2,11 +2,11 @@
 
 pub mod size;
 
+use nube_client::error::Exit;
 use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
-use nube_present::budget::runway;
 use nube_present::expiry::Expiry;
-use nube_present::text::{amount, money, plural};
+use nube_present::text::{cents, money, plural};
 use nube_proto::rpc;
 use nube_proto::v1::{
     GetPricesRequest, HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview,
@@ -17,12 +17,16 @@ use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
 
 use super::instance;
 use crate::action::Done;
+use crate::pages::billing::budget;
 use crate::pages::identity::ssh_key;
 use crate::pages::label;
 use crate::pages::network::security_group;
+use crate::pages::network::security_group::public;
 use crate::pages::storage::image;
+use crate::pages::storage::volume::schedule;
 use crate::route::Route;
 use crate::values::with_query;
+use crate::view::for_browser;
 use crate::view::{Button, Choice, Command, Control, Field, Form, Part, Tone, Value};
 use crate::visit::{Role, Visit};
 
@@ -48,7 +52,7 @@ pub async fn prices(visit: &Visit) -> Result<PriceBook> {
 }
 
 pub fn count_field() -> Field {
-    Field::new(Control::Number, "count", "Number of instances")
+    Field::new(Control::Number, "count", "Number of servers")
         .example(1)
         .help("Several are named `NAME-1`, `NAME-2` and so on. All are created, or none.")
         .flag("--count")
@@ -73,7 +77,7 @@ pub fn sleep_field() -> Field {
 
 pub fn protection_field() -> Field {
     Field::checkbox("delete_protection", "Protect it")
-        .help("A protected instance cannot be deleted, rebuilt or restored.")
+        .help("A protected server cannot be deleted, rebuilt or restored.")
         .flag("--protect")
 }
 
@@ -89,7 +93,7 @@ pub fn launched(instances: &[Instance]) -> Done {
         [only] => instance::done(only, "Launched"),
         several => Done::go(
             "/instances",
-            format!("Launched {}.", plural(several.len(), "instance")),
+            format!("Launched {}.", plural(several.len(), "server")),
         ),
     }
 }
@@ -98,7 +102,14 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
     let expiry = visit.parse("expires", Expiry::parse)?.unwrap_or_default();
     let on_host_failure = match visit.values.get("on_host_failure") {
         "replace" => HostFailurePolicy::Replace,
+        "restore" => HostFailurePolicy::Restore,
         _ => HostFailurePolicy::Keep,
+    };
+    let has_own_address = visit.is_checked("public_address");
+    let exposed = if has_own_address {
+        Vec::new()
+    } else {
+        public_ports(visit)?
     };
     let volume = visit.parse("new_volume", |text| Mib::parse(text, Mib::GIB))?;
     let user_data = match visit.get("user_data") {
@@ -121,6 +132,8 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
         network: visit.get("network"),
         security_groups: visit.all("security_groups"),
         zone: visit.get("zone"),
+        public_address: has_own_address.then_some(true),
+        expose: exposed.iter().map(ToString::to_string).collect(),
         user_data: user_data.into(),
         labels: label::parse(visit)?,
         on_host_failure: on_host_failure.into(),
@@ -137,13 +150,49 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
     })
 }
 
+fn public_ports(visit: &Visit) -> Result<Vec<public::Port>> {
+    Ok(visit.parse("expose", public::parse)?.unwrap_or_default())
+}
+
 async fn launch(visit: Visit) -> Result<Done> {
-    let response = visit
+    let mut request = request(&visit)?;
+    let ports = public_ports(&visit)?;
+    let mut open_group = None;
+    if !ports.is_empty() {
+        if request.security_groups.is_empty() {
+            request
+                .security_groups
+                .push(public::default_group(&visit, &request.network).await?);
+        }
+        let group = public::prepare_group(&visit, &ports).await?;
+        request.security_groups.retain(|name| *name != group);
+        request.security_groups.push(group.clone());
+        open_group = Some(group);
+    }
+    let instances = match visit
         .client
         .slow(LAUNCH_ATTEMPT_MAX)
-        .call("launch", request(&visit)?)
-        .await?;
-    Ok(launched(&response.instances))
+        .call("launch", request)
+        .await
+    {
+        Ok(response) => response.instances,
+        Err(error) => {
+            // Without an answer, the form is submitted again and needs the same group.
+            if let Some(group) = open_group.filter(|_| error.exit() != Exit::Unavailable) {
+                public::discard_group(&visit, group).await;
+            }
+            return Err(error);
+        }
+    };
+    for instance in instances.iter().filter(|_| visit.is_checked("backups")) {
+        if let Err(error) = schedule::set_daily(&visit, &instance.id).await {
+            visit.warnings.add_error(
+                &format!("`{}` has no automatic backups", instance.name),
+                &error,
+            );
+        }
+    }
+    Ok(launched(&instances))
 }
 
 /// Previews the form's launch. If that fails, as for a field that is not valid yet, it previews
@@ -178,16 +227,20 @@ async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
 fn summary(preview: &LaunchPreview) -> Vec<Part> {
     let mut parts = Vec::new();
     if !preview.refusal.is_empty() {
-        parts.push(Part::note(Tone::Warning, &preview.refusal));
+        parts.push(Part::note(Tone::Warning, for_browser(&preview.refusal)));
     }
     if !preview.instance_type.is_empty() {
         let currency = &preview.currency;
         let hour = Value::from(hourly(preview.price_nanos_per_hour, currency));
         let month = format!(
-            "{} {currency} per month (730 h)",
-            amount(preview.price_nanos_per_month)
+            "{} {currency} per month (730 h), without VAT",
+            cents(preview.price_nanos_per_month)
         );
-        let funds = preview.runway.as_ref().map(runway).unwrap_or_default();
+        let funds = preview
+            .runway
+            .as_ref()
+            .map(budget::funds)
+            .unwrap_or_default();
         parts.push(Part::facts([
             ("Type", Value::from(&preview.instance_type)),
             ("Price while running", hour.detail(month)),
@@ -211,12 +264,17 @@ async fn form(visit: Visit) -> Result<Form> {
     } else {
         "FILE"
     };
-    let command = Command::new("launch").option("--user-data", file);
-    let mut form =
-        Form::new("Launch an instance", "Launch", command).parent("Instances", "/instances");
+    let mut command = Command::new("launch").option("--user-data", file);
+    for port in request(&visit)
+        .map(|request| request.expose)
+        .unwrap_or_default()
+    {
+        command = command.option("--expose", port);
+    }
+    let mut form = Form::new("Launch a server", "Launch", command).parent("Servers", "/instances");
     // `images` is narrowed down to the versions of the chosen image, which decide the types.
     let mut images = image::launchable(&visit).await?;
-    let mut image = Field::select("image", "Image", image::choices(&images))
+    let mut image = Field::select("image", "System", image::choices(&images))
         .required()
         .argument();
     let chosen = image.clone().filled(&visit).value().to_owned();
@@ -248,17 +306,24 @@ async fn form(visit: Visit) -> Result<Form> {
             "Without one, you log in through the terminal only.",
         )),
     };
+    form = main_fields().into_iter().fold(form, Form::field);
     let advanced = advanced_fields(&visit)
         .await?
         .into_iter()
         .map(Field::advanced);
     let form = advanced.fold(form, Form::field);
-    Ok(summary(&preview).into_iter().fold(form, Form::preview))
+    let mut summary = summary(&preview);
+    if visit.is_checked("expose") || visit.is_checked("backups") {
+        summary.push(Part::text(
+            "Unlike this form, the command neither opens the firewall nor schedules backups.",
+        ));
+    }
+    Ok(summary.into_iter().fold(form, Form::preview))
 }
 
 /// Returns the choice of SSH keys, or `None` if the project has no key. All keys start checked,
 /// unless there are more than an instance may have.
-async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
+pub async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
     let keys = ssh_key::all(visit).await?;
     let field = Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
         .choices(keys.iter().map(ssh_key::choice))
@@ -279,6 +344,19 @@ async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
     })
 }
 
+fn main_fields() -> [Field; 3] {
+    [
+        Field::text("expose", "Reachable from the internet on these ports")
+            .example("80, 443")
+            .help("A web server needs 80, and SSH needs 22. Each gets a public port, and the firewall is opened for it."),
+        Field::checkbox("backups", "Back it up every day")
+            .help("The last 7 backups are kept. Their storage is billed."),
+        Field::new(Control::FileArea, "user_data", "Setup script (user-data)")
+            .example("#!/bin/sh\napt-get update && apt-get install -y nginx")
+            .help("A script or cloud-config that runs once as root."),
+    ]
+}
+
 async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
     let request = ListNetworksRequest::default();
     let networks = visit.client.all("list networks", request).await?;
@@ -291,6 +369,7 @@ async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
     let policies = [
         Choice::new("", "Wait for the host, and keep the disk"),
         Choice::new("replace", "Start on another host, with a new disk"),
+        Choice::new("restore", "Start on another host, from the newest backup"),
     ];
     Ok(vec![
         count_field(),
@@ -300,9 +379,9 @@ async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
             .flag("--network"),
         security_group::field(&groups.security_groups)
             .help("Without a choice, the group `default` applies."),
-        Field::new(Control::FileArea, "user_data", "User-data")
-            .example("#!/bin/sh")
-            .help("A script or cloud-config that runs once as root."),
+        Field::checkbox("public_address", "Give it a public address of its own")
+            .help("Its public ports then keep their numbers. The address is billed.")
+            .flag("--public-address"),
         label::field(),
         Field::text("zone", "Zone")
             .help("Empty for any zone.")
@@ -310,7 +389,7 @@ async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
         Field::select("on_host_failure", "If its host is lost", policies).flag("--on-host-failure"),
         protection_field(),
         Field::text("new_volume", "Size of a further disk")
-            .help("Such as `20G`. It is deleted with the instance.")
+            .help("Such as `20G`. It is deleted with the server.")
             .flag("--new-volume"),
         expiry_field().example("never"),
         sleep_field(),

@@ -18,7 +18,7 @@ const KIND: &str = "launch_template";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list).menu(Menu::Compute, 30, TITLE),
+        Route::page(LIST, list).menu(Menu::Servers, 30, TITLE),
         Route::page("/launch-templates/{id}", show).shows(KIND),
         Route::action("/launch-templates/{id}/delete", delete_form, delete),
     ]
@@ -35,7 +35,7 @@ async fn list(visit: Visit) -> Result<Page> {
             None,
         );
     Ok(Page::new(TITLE)
-        .summary("Stored settings from which AWS tools launch instances and scaling groups.")
+        .summary("Stored settings from which AWS tools launch servers and scaling groups.")
         .card(Card::untitled().with(table))
         .command(Command::new("launch-template list"))
         .watch(&[KIND]))
@@ -76,7 +76,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
         Command::new("launch-template delete").argument(label::existing(&visit, KIND).await?);
     Ok(
         Form::new("Delete the launch template", "Delete template", command)
-            .summary("Instances and scaling groups keep what they took from it.")
+            .summary("Servers and scaling groups keep what they took from it.")
             .parent(TITLE, LIST)
             .danger(),
     )

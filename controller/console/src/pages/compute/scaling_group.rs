@@ -21,7 +21,7 @@ const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/groups", list).menu(Menu::Compute, 20, "Scaling groups"),
+        Route::page("/groups", list).menu(Menu::Servers, 20, "Scaling groups"),
         Route::page("/groups/{id}", show).shows("scaling_group"),
     ];
     routes.extend(action::routes());
@@ -53,11 +53,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let list = visit.list("list scaling groups", request).await?;
     let scale = |group: &ScalingGroup| [button(&visit, group, "Scale", "scale")];
     let create = visit.button(Role::Member, "Create a group", "/groups/create");
-    let next = "Create a group to keep a number of identical instances running.";
+    let next = "Create a group to keep a number of identical servers running.";
     let table = Table::with_actions("Scaling groups", &list.scaling_groups, scale)
         .paged(&visit, &list.next_page_token);
     Ok(Page::new("Scaling groups")
-        .summary("Identical instances whose number and health the cluster maintains.")
+        .summary("Identical servers whose number and health the cluster maintains.")
         .list(table, create, "No scaling groups yet", next)
         .command(Command::new("scaling-group list"))
         .watch(&["scaling_group", "instance"])

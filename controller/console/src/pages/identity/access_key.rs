@@ -29,7 +29,7 @@ const ROLES: [(AccessRole, &str); 4] = [
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list).menu(Menu::Account, 30, "Access keys"),
+        Route::page(PATH, list).menu(Menu::Access, 30, "Access keys"),
         Route::action("/access-keys/{id}/rotate", rotate_form, rotate),
         Route::action("/access-keys/create", create_form, create),
         Route::action("/access-keys/{id}/delete", delete_form, delete),
@@ -187,7 +187,10 @@ async fn delete(visit: Visit) -> Result<Done> {
         access_key: visit.parameter("id"),
     };
     let done = visit.client.call("delete access key", request).await?;
-    Ok(Done::warned(PATH, "Deleted the key.", &done.warnings))
+    done.warnings
+        .into_iter()
+        .for_each(|text| visit.warnings.add(text));
+    Ok(Done::go(PATH, "Deleted the key."))
 }
 
 async fn rotate_form(visit: Visit) -> Result<Form> {

@@ -10,11 +10,12 @@ use nube_proto::v1::{
 
 use super::access_key;
 use crate::action::Done;
-use crate::pages::billing::bill::{cost, listed_cost};
+use crate::pages::billing::bill::cost;
 use crate::pages::cluster::controller::require_operator;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::values::segment;
+use crate::view::for_browser;
 use crate::view::{Button, Card, Command, Field, Form, Meter, Page, Part, Table, Tile, Value};
 use crate::visit::{Role, Visit};
 
@@ -29,7 +30,7 @@ type Limit = (
 );
 
 const LIMITS: [Limit; 9] = [
-    ("instances", "Instances", "--instances", |quota| {
+    ("instances", "Servers", "--instances", |quota| {
         &mut quota.instances
     }),
     ("vcpus", "vCPUs", "--vcpus", |quota| &mut quota.vcpus),
@@ -82,13 +83,13 @@ fn usage_text(usage: &Usage) -> String {
 pub fn meters(project: &Project) -> Part {
     let meter = |usage: Usage| match usage.limit {
         UNLIMITED => Meter::new(
-            capitalized(usage.name),
+            capitalized(&for_browser(usage.name)),
             usage.used,
             None,
             usage_text(&usage) + " used (no limit)",
         ),
         limit => Meter::new(
-            capitalized(usage.name),
+            capitalized(&for_browser(usage.name)),
             usage.used,
             Some(limit),
             usage_text(&usage),
@@ -97,7 +98,7 @@ pub fn meters(project: &Project) -> Part {
     Part::Meters(quota::usage(project).map(meter).into())
 }
 
-fn quota_button(visit: &Visit, project: &Project) -> Button {
+pub fn quota_button(visit: &Visit, project: &Project) -> Button {
     let path = format!("{PATH}/{}/quota", segment(&project.id));
     visit.button(Role::ClusterAdmin, "Set quota", path)
 }
@@ -114,7 +115,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let money = |nanos| Value::from(cost(nanos, &report.currency));
     let revenue = list.projects.iter().map(|project| {
         let row = report.rows.iter().find(|row| row.key == project.id);
-        listed_cost(row.map_or(0, |row| row.amount_nanos), &report.currency).into()
+        cost(row.map_or(0, |row| row.amount_nanos), &report.currency).into()
     });
     let actions = list
         .projects

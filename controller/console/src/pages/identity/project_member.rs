@@ -28,7 +28,7 @@ enum Change {
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list).menu(Menu::Account, 20, "Members"),
+        Route::page(PATH, list).menu(Menu::Access, 10, "Members"),
         Route::action("/members/invite", invite_form, invite),
         Route::action("/members/{id}/cancel", cancel_form, cancel),
         Route::variant("/members/{id}/role", Change::Role, (change_form, change)),

@@ -16,7 +16,7 @@ use crate::visit::{Role, Visit};
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page("/ssh-keys", list)
-            .menu(Menu::Compute, 50, "SSH keys")
+            .menu(Menu::Access, 20, "SSH keys")
             .shows("ssh_key"),
         Route::action("/ssh-keys/add", add_form, add),
         Route::action("/ssh-keys/generate", generate_form, generate),
@@ -51,11 +51,11 @@ async fn list(visit: Visit) -> Result<Page> {
         [label::button(&visit, "ssh_key", &key.id), revoke]
     };
     let add = visit.button(Role::Member, "Add a key", "/ssh-keys/add");
-    let next = "Add your public key, so that you can log in to the instances that you launch.";
+    let next = "Add your public key, so that you can log in to the servers that you launch.";
     let table = Table::with_actions("SSH keys", &list.ssh_keys, actions)
         .paged(&visit, &list.next_page_token);
     Ok(Page::new("SSH keys")
-        .summary("Public keys that Nube installs in your instances.")
+        .summary("Public keys that Nube installs in your servers.")
         .button(visit.button(Role::Member, "Generate a key", "/ssh-keys/generate"))
         .list(table, add, "No SSH keys yet", next)
         .command(Command::new("ssh-key list"))
@@ -132,7 +132,7 @@ async fn revoke_form(visit: Visit) -> Result<Form> {
         command,
     )
     .parent("SSH keys", "/ssh-keys")
-    .warning("The key is deleted, and removed from every instance.")
+    .warning("The key is deleted, and removed from every server.")
     .danger())
 }
 
@@ -142,9 +142,8 @@ async fn revoke(visit: Visit) -> Result<Done> {
         ssh_key: visit.parameter("id"),
     };
     let done = visit.client.call("revoke key", request).await?;
-    Ok(Done::warned(
-        "/ssh-keys",
-        "Revoked the key.",
-        &done.warnings,
-    ))
+    done.warnings
+        .into_iter()
+        .for_each(|text| visit.warnings.add(text));
+    Ok(Done::go("/ssh-keys", "Revoked the key."))
 }

@@ -19,7 +19,7 @@ const LIST: &str = "/addresses";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 70, "Addresses")
+            .menu(Menu::Networking, 30, "Addresses")
             .shows("address"),
         Route::action("/addresses/create", allocate_form, allocate),
         Route::action("/addresses/{id}/associate", associate_form, associate),
@@ -43,8 +43,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListAddressesRequest::default();
     let list = visit.list("list addresses", request).await?;
     let allocate = visit.button(Role::Member, "Allocate an address", "/addresses/create");
-    let next =
-        "Allocate an address, so that the internet can reach an instance or a load balancer.";
+    let next = "Allocate an address, so that the internet can reach a server or a load balancer.";
     let table = Table::with_actions("Addresses", &list.addresses, |address| {
         actions(&visit, address)
     })
@@ -119,10 +118,10 @@ async fn allocate(visit: Visit) -> Result<Done> {
 }
 
 async fn associate_form(visit: Visit) -> Result<Form> {
-    let move_field = Field::checkbox("move", "Move it if another instance has it").flag("--move");
+    let move_field = Field::checkbox("move", "Move it if another server has it").flag("--move");
     Ok(form(&visit, "Associate", "address associate")
         .await?
-        .summary("The instance sends and receives with it. Its security groups still apply.")
+        .summary("The server sends and receives with it. Its security groups still apply.")
         .field(choice::instance(&visit).await?)
         .field(move_field))
 }
@@ -143,7 +142,7 @@ async fn associate(visit: Visit) -> Result<Done> {
 
 async fn disassociate_form(visit: Visit) -> Result<Form> {
     let warning =
-        "The address no longer reaches its instance. It stays allocated, and is still billed.";
+        "The address no longer reaches its server. It stays allocated, and is still billed.";
     let form = form(&visit, "Disassociate", "address disassociate").await?;
     Ok(form.warning(warning))
 }

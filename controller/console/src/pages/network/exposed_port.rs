@@ -5,9 +5,11 @@ use nube_present::resource::network::exposed_port::{port, public};
 use nube_proto::v1::{
     ExposePortRequest, ExposedPort, ListExposedPortsRequest, UnexposePortRequest,
 };
+use nube_types::InstanceId;
 
 use crate::action::Done;
 use crate::pages::billing::price;
+use crate::pages::compute::instance;
 use crate::pages::label;
 use crate::route::Route;
 use crate::sitemap::Menu;
@@ -20,7 +22,7 @@ const LIST: &str = "/exposed-ports";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 80, TITLE)
+            .menu(Menu::Networking, 20, TITLE)
             .shows("exposed_port"),
         Route::action("/exposed-ports/create", expose_form, expose),
         Route::action("/exposed-ports/{id}/unexpose", unexpose_form, unexpose),
@@ -62,11 +64,19 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn expose_form(visit: Visit) -> Result<Form> {
     let price = price::quote(&visit, expose_request(&visit), "exposed-port").await?;
+    let open = Field::checkbox(
+        "open",
+        "Open the server's firewall on this port, to everybody",
+    );
+    if visit.is_checked("open") {
+        // The only warning is that the firewall blocks the port.
+        visit.warnings.take();
+    }
     Ok(Form::new("Expose a port", "Expose port", "expose")
         .summary("It is billed until you unexpose it or delete its target.")
         .parent(TITLE, LIST)
         .field(
-            Field::text("target", "Instance or load balancer")
+            Field::text("target", "Server or load balancer")
                 .required()
                 .example("web")
                 .argument(),
@@ -83,6 +93,7 @@ async fn expose_form(visit: Visit) -> Result<Form> {
                 .help("Leave it empty for any free one.")
                 .flag("--public-port"),
         )
+        .field(open)
         .preview(price))
 }
 
@@ -102,14 +113,28 @@ fn expose_request(visit: &Visit) -> Result<ExposePortRequest> {
 async fn expose(visit: Visit) -> Result<Done> {
     let request = expose_request(&visit)?;
     let exposed = visit.client.call("expose", request).await?;
+    let notice = format!(
+        "`{}` leads to port {} of `{}`.",
+        public(&exposed),
+        port(&exposed),
+        exposed.target_name
+    );
+    if !exposed.target_id.starts_with(InstanceId::PREFIX) {
+        return Ok(Done::go(LIST, notice));
+    }
+    if visit.is_checked("open") && !visit.warnings.take().is_empty() {
+        let opened =
+            instance::network::open_ports(&visit, &exposed.target_id, &port(&exposed)).await;
+        // The port exists, and the server's page shows it as blocked.
+        if let Err(error) = opened {
+            visit
+                .warnings
+                .add_error("the firewall was not opened", &error);
+        }
+    }
     Ok(Done::go(
-        LIST,
-        format!(
-            "`{}` leads to port {} of `{}`.",
-            public(&exposed),
-            port(&exposed),
-            exposed.target_name
-        ),
+        format!("/instances/{}/network", exposed.target_id),
+        notice,
     ))
 }
 

@@ -17,7 +17,7 @@ const LIST: &str = "/gateways";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 20, "Gateways")
+            .menu(Menu::Networking, 60, "Gateways")
             .shows("gateway"),
         Route::action("/gateways/create", create_form, create),
         Route::action("/gateways/{id}/attach", attach_form, attach),

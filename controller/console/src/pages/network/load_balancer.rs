@@ -19,7 +19,7 @@ const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page(LIST, list).menu(Menu::Network, 90, "Load balancers"),
+        Route::page(LIST, list).menu(Menu::Networking, 40, "Load balancers"),
         Route::page("/load-balancers/{id}", show).shows("load_balancer"),
     ];
     routes.extend(action::routes());
@@ -44,13 +44,11 @@ async fn list(visit: Visit) -> Result<Page> {
         "Create a load balancer",
         "/load-balancers/create",
     );
-    let next = "Create one to serve a port from several instances.";
+    let next = "Create one to serve a port from several servers.";
     let table = Table::from_views("Load balancers", &list.load_balancers)
         .paged(&visit, &list.next_page_token);
     Ok(Page::new("Load balancers")
-        .summary(
-            "They spread TCP and UDP connections over the healthy instances that have a label.",
-        )
+        .summary("They spread TCP and UDP connections over the healthy servers that have a label.")
         .list(table, create, "No load balancers yet", next)
         .command(Command::new("load-balancer list"))
         .watch(KINDS)
@@ -59,7 +57,7 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let balancer = get(&visit).await?;
-    let next = "Give the target labels to instances in this network, or create a scaling \
+    let next = "Give the target labels to servers in this network, or create a scaling \
         group with this load balancer.";
     let drain = |target: &Target| [drain_button(&visit, &balancer, target)];
     let targets =

@@ -19,7 +19,7 @@ const LIST: &str = "/nat-gateways";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 30, TITLE)
+            .menu(Menu::Networking, 70, TITLE)
             .shows("nat_gateway"),
         Route::action("/nat-gateways/create", create_form, create),
         Route::action("/nat-gateways/{id}/delete", delete_form, delete),

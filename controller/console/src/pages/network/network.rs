@@ -21,7 +21,7 @@ const KINDS: &[&str] = &["network", "subnet", "instance", "address", "load_balan
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
         Route::page("/networks", list)
-            .menu(Menu::Network, 10, "Networks")
+            .menu(Menu::Networking, 50, "Networks")
             .shows("subnet"),
         Route::page("/networks/{id}", show).shows("network"),
     ];
@@ -51,7 +51,7 @@ async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
     let card = Card::new("Map");
     if instances > MAPPED_INSTANCES_MAX {
         let text = format!(
-            "A map of {instances} instances is too large for this page. This command draws it:"
+            "A map of {instances} servers is too large for this page. This command draws it:"
         );
         let command = match network {
             "" => Command::new("network map"),
@@ -66,7 +66,7 @@ async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
     };
     let map = visit.client.call("map networks", request).await?;
     Ok(card.with(Part::Picture {
-        label: "Map of subnets, instances, load balancers and internet gateways".to_owned(),
+        label: "Map of subnets, servers, load balancers and internet gateways".to_owned(),
         svg: picture::svg(&map),
     }))
 }
@@ -75,7 +75,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListNetworksRequest::default();
     let list = visit.list("list networks", request).await?;
     let create = visit.button(Role::Member, "Create a network", "/networks/create");
-    let next = "Create a network for instances that must reach each other.";
+    let next = "Create a network for servers that must reach each other.";
     let table = Table::from_views("Networks", &list.networks).paged(&visit, &list.next_page_token);
     let page = Page::new("Networks")
         .summary("Private address ranges that reach across hosts.")
@@ -107,7 +107,7 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let delete = button(&visit, &network, "Delete", "delete")
         .disabled_if(network.is_default, "The default network cannot be deleted")
-        .disabled_if(network.instances > 0, "Delete its instances first")
+        .disabled_if(network.instances > 0, "Delete its servers first")
         .disabled_if(network.subnets.len() > subnets_deleted_along, obstacle);
     Ok(Page::new(&network.name)
         .parent("Networks", "/networks")
@@ -146,7 +146,7 @@ fn subnets(visit: &Visit, network: &Network) -> Card {
     })
     .or_empty(
         "No subnets",
-        "Add a subnet before you launch instances.",
+        "Add a subnet before you launch servers.",
         None,
     );
     Card::new("Subnets")

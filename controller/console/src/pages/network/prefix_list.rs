@@ -20,7 +20,7 @@ const LIST: &str = "/prefix-lists";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 60, TITLE)
+            .menu(Menu::Networking, 90, TITLE)
             .shows("prefix_list"),
         Route::action("/prefix-lists/create", create_form, create),
         Route::action("/prefix-lists/{id}/edit", edit_form, edit),

@@ -19,7 +19,7 @@ const LIST: &str = "/route-tables";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list)
-            .menu(Menu::Network, 40, "Route tables")
+            .menu(Menu::Networking, 80, "Route tables")
             .shows("route_table"),
         Route::action("/route-tables/create", create_form, create),
         Route::variant(

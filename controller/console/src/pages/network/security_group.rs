@@ -1,9 +1,11 @@
 //! The firewall: the list of security groups, and one group with its rules and instances.
 
 mod action;
+pub mod public;
 
 use nube_client::error::Result;
 use nube_present::resource::network::security_group::is_default;
+use nube_proto::v1::{DesiredState, Instance};
 use nube_proto::v1::{ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection};
 
 use crate::pages::{choice, label};
@@ -15,7 +17,7 @@ use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/firewall", list).menu(Menu::Network, 50, "Firewall"),
+        Route::page("/firewall", list).menu(Menu::Networking, 10, "Firewall"),
         Route::page("/firewall/{id}", show).shows("security_group"),
     ];
     routes.extend(action::routes());
@@ -44,6 +46,16 @@ pub async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     Ok(list.security_groups)
 }
 
+pub async fn of_instance(visit: &Visit, instance: &Instance) -> Result<Vec<SecurityGroup>> {
+    // The groups of a deleted instance may be gone.
+    let names = instance
+        .security_groups
+        .iter()
+        .filter(|_| instance.desired_state() != DesiredState::Deleted);
+    let groups = names.map(|name| nube_client::security_group::get(&visit.client, name.clone()));
+    futures::future::try_join_all(Vec::from_iter(groups)).await
+}
+
 /// Returns the choice of groups for a form that launches instances.
 pub fn field(groups: &[SecurityGroup]) -> Field {
     Field::new(Control::Checkboxes, "security_groups", "Security groups")
@@ -52,7 +64,7 @@ pub fn field(groups: &[SecurityGroup]) -> Field {
 }
 
 /// Returns the group's rules, with the names of groups instead of their ids.
-fn named_rules(group: &SecurityGroup, groups: &[SecurityGroup]) -> Vec<SecurityRule> {
+pub fn named_rules(group: &SecurityGroup, groups: &[SecurityGroup]) -> Vec<SecurityRule> {
     let mut rules = group.rules.clone();
     for rule in &mut rules {
         if let Some(peer) = groups.iter().find(|other| other.id == rule.group) {
@@ -67,13 +79,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let list = visit.list("list security groups", request).await?;
     let add = |group: &SecurityGroup| [button(&visit, group, "Add a rule", "rules/add")];
     let create = visit.button(Role::Member, "Create a group", "/firewall/create");
-    let next = "Create a group, add rules, and apply it to instances.";
+    let next = "Create a group, add rules, and apply it to servers.";
     let table = Table::with_actions("Security groups", &list.security_groups, add)
         .paged(&visit, &list.next_page_token);
     Ok(Page::new("Firewall")
-        .summary(
-            "Security groups allow traffic to and from instances. All other traffic is dropped.",
-        )
+        .summary("Security groups allow traffic to and from servers. All other traffic is dropped.")
         .list(table, create, "No security groups", next)
         .command(Command::new("security-group list"))
         .watch(&["security_group", "instance"]))
@@ -84,9 +94,9 @@ async fn show(visit: Visit) -> Result<Page> {
     let groups = first_groups(&visit).await?;
     let delete = button(&visit, &group, "Delete", "delete")
         .disabled_if(is_default(&group), "The default group cannot be deleted")
-        .disabled_if(group.instances > 0, "Remove it from its instances first");
+        .disabled_if(group.instances > 0, "Remove it from its servers first");
     Ok(Page::new(&group.name)
-        .summary("Replies to allowed traffic pass. Changes reach running instances at once.")
+        .summary("Replies to allowed traffic pass. Changes reach running servers at once.")
         .parent("Firewall", "/firewall")
         .button(delete.danger())
         .card(rules(&visit, &group, &groups, TrafficDirection::Ingress))
@@ -137,22 +147,22 @@ fn rules(
 async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
     let mut instances = choice::first_instances(visit).await?.instances;
     instances.retain(|instance| instance.security_groups.contains(&group.name));
-    let table = Table::with_actions("Instances", &instances, |instance| {
+    let table = Table::with_actions("Servers", &instances, |instance| {
         let remove = with_query("remove", [("instance", instance.name.as_str())]);
         let is_last = is_default(group) && instance.security_groups.len() == 1;
         [button(visit, group, "Remove", &remove)
             .disabled_if(is_last, "Apply another group to it first")]
     });
-    let card = Card::new("Instances").button(button(visit, group, "Apply to an instance", "apply"));
+    let card = Card::new("Servers").button(button(visit, group, "Apply to a server", "apply"));
     if instances.len() < group.instances as usize {
         let text = format!(
-            "{} of its {} instances are shown.",
+            "{} of its {} servers are shown.",
             instances.len(),
             group.instances
         );
-        let remove = button(visit, group, "Remove from an instance", "remove");
+        let remove = button(visit, group, "Remove from a server", "remove");
         return Ok(card.button(remove).with(Part::text(text)).with(table));
     }
-    let next = "Apply the group to an instance, so that its rules take effect.";
-    Ok(card.with(table.or_empty("No instance has this group", next, None)))
+    let next = "Apply the group to a server, so that its rules take effect.";
+    Ok(card.with(table.or_empty("No server has this group", next, None)))
 }

@@ -26,12 +26,12 @@ async fn show(visit: Visit) -> Result<Page> {
     let ipv6_prefixes = card(
         "IPv6 prefixes",
         Table::from_views("IPv6 prefixes", &uplink.ipv6_prefixes),
-        "With a /64, instances can have global addresses.",
+        "With a /64, servers can have global addresses.",
     );
     let external_networks = card(
         "External networks",
         Table::from_views("External networks", &uplink.external_networks),
-        "With one, instances have addresses in your LAN or VLAN.",
+        "With one, servers have addresses in your LAN or VLAN.",
     );
     let summary = "How your networks reach guests. `cloudctl uplink suggest` prints the commands \
                    that fit your hosts.";

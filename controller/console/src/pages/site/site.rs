@@ -96,7 +96,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .card(
             Card::new("Undelivered mail").with(
                 table
-                    .paged(&visit, &list.next_page_token)
+                    .paged_in_order(&visit, &list.next_page_token)
                     .or(Part::text("All mail is delivered.")),
             ),
         )

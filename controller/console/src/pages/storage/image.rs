@@ -23,7 +23,7 @@ const FOREIGN: &str = "It belongs to another project";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/images", list).menu(Menu::Compute, 40, "Images"),
+        Route::page("/images", list).menu(Menu::Images, 10, "Images"),
         Route::page("/images/{id}", show).shows("image"),
         Route::action("/images/{id}/delete", delete_form, delete),
         Route::variant("/images/{id}/share", true, (share_form, share)),
@@ -76,7 +76,7 @@ pub fn title(image: &Image) -> String {
 }
 
 pub fn none() -> Part {
-    let next = "An instance boots from an image. Add one from the catalog, a URL or a file.";
+    let next = "A server boots from an image. Add one from the catalog, a URL or a file.";
     Part::empty("No images yet", next, None)
 }
 
@@ -98,11 +98,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let currency = launch::prices(&visit).await?.currency;
     let launch = |image: &Image| [launch::button(&visit, "Launch", &image.id)];
     let table = Table::with_actions("Images", &list.images, launch)
-        .paged(&visit, &list.next_page_token)
+        .paged_in_order(&visit, &list.next_page_token)
         .or(none());
     Ok(Page::new("Images")
         .summary(format!(
-            "What instances boot from, including shared images. Prices are in {currency}."
+            "What servers boot from, including shared images. Prices are in {currency}."
         ))
         .card(Card::untitled().with(table))
         .card(super::import::card(&visit))
@@ -166,7 +166,7 @@ fn access_note(is_given: bool) -> Part {
             Tone::Warning,
             "Anyone who launches the image can read its whole disk.",
         ),
-        false => Part::text("Instances that were launched from it keep running."),
+        false => Part::text("Servers that were launched from it keep running."),
     }
 }
 
@@ -220,7 +220,7 @@ async fn publish(visit: Visit, public: bool) -> Result<Done> {
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let warning = "This version's files are lost. An image that instances use cannot be deleted.";
+    let warning = "This version's files are lost. An image that servers use cannot be deleted.";
     let form = form(&visit, "Delete", "image delete").await?;
     Ok(form.warning(warning).danger())
 }

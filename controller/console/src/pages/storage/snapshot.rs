@@ -21,7 +21,7 @@ use crate::visit::{Role, Visit};
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page("/snapshots", list)
-            .menu(Menu::Storage, 20, "Snapshots")
+            .menu(Menu::Backups, 30, "Snapshots")
             .shows("snapshot"),
         Route::action("/snapshots/{id}/restore", restore_form, restore),
         Route::action("/snapshots/{id}/delete", delete_form, delete),
@@ -34,12 +34,12 @@ async fn list(visit: Visit) -> Result<Page> {
     list.snapshots
         .sort_by_key(|snapshot| std::cmp::Reverse(snapshot.created_at_ms));
     let currency = launch::prices(&visit).await?.currency;
-    let next = "Open an instance and take a snapshot, such as before an upgrade.";
-    let instances = Button::new("Show instances", "/instances").primary();
+    let next = "Open a server and take a snapshot, such as before an upgrade.";
+    let instances = Button::new("Show servers", "/instances").primary();
     let table = Table::with_actions("Snapshots", &list.snapshots, |snapshot| {
         actions(&visit, snapshot)
     })
-    .paged(&visit, &list.next_page_token)
+    .paged_in_order(&visit, &list.next_page_token)
     .or_empty("No snapshots yet", next, Some(instances));
     Ok(Page::new("Snapshots")
         .summary(format!(
@@ -50,7 +50,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["snapshot", "instance"]))
 }
 
-fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
+pub fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
     let action = |label, verb| {
         visit.button(
             Role::Member,
@@ -60,7 +60,7 @@ fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
     };
     let is_orphan = snapshot.instance_name.is_empty();
     [
-        action("Restore", "restore").disabled_if(is_orphan, "Its instance was deleted"),
+        action("Restore", "restore").disabled_if(is_orphan, "Its server was deleted"),
         launch::button(visit, "Launch", &snapshot.image_id),
         label::button(visit, "snapshot", &snapshot.id),
         action("Delete", "delete"),
@@ -110,7 +110,7 @@ async fn restore(visit: Visit) -> Result<Done> {
 
 async fn delete_form(visit: Visit) -> Result<Form> {
     let warning = |_: &Snapshot| {
-        "The snapshot is lost. An instance that was restored from it keeps its disk.".to_owned()
+        "The snapshot is lost. A server that was restored from it keeps its disk.".to_owned()
     };
     form(&visit, "Delete", "snapshot delete", warning).await
 }

@@ -1,8 +1,9 @@
 //! Volumes: the list and the page of one volume.
 
 mod action;
-mod backup;
-mod schedule;
+pub mod backup;
+mod boot;
+pub mod schedule;
 
 use nube_client::error::Result;
 use nube_present::resource::storage::volume as words;
@@ -17,13 +18,12 @@ use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/volumes", list)
-            .menu(Menu::Storage, 10, "Volumes")
-            .shows("backup"),
+        Route::page("/volumes", list).menu(Menu::Volumes, 10, "Volumes"),
         Route::page("/volumes/{id}", show).shows("volume"),
     ];
     routes.extend(action::routes());
     routes.extend(backup::routes());
+    routes.extend(boot::routes());
     routes
 }
 
@@ -52,14 +52,8 @@ fn attach_or_detach(visit: &Visit, volume: &Volume) -> Button {
     match volume.instance_id.is_empty() {
         true => button(visit, volume, "Attach", "attach"),
         false => button(visit, volume, "Detach", "detach")
-            .disabled_if(volume.is_root, "Its instance boots from it"),
+            .disabled_if(volume.is_root, "Its server boots from it"),
     }
-}
-
-fn tabbed(page: Page) -> Page {
-    page.tab("Volumes", "/volumes")
-        .tab("Backups", "/volumes/backups")
-        .tab("Schedules", "/volumes/schedules")
 }
 
 async fn list(visit: Visit) -> Result<Page> {
@@ -68,8 +62,8 @@ async fn list(visit: Visit) -> Result<Page> {
         .primary();
     let filter = Part::filter(&visit, [Field::text("label", "Label").example("app=shop")]);
     let card = Card::untitled().with(filter);
-    let page = tabbed(Page::new("Volumes"))
-        .summary("Disks that are attached to one instance at a time, and outlive it.")
+    let page = Page::new("Volumes")
+        .summary("Disks that are attached to one server at a time, and outlive it.")
         .button(create.clone())
         .command(Command::new("volume list").option("--label", visit.get("label")))
         .watch(&["volume"]);
@@ -80,7 +74,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let empty = match labels.is_empty() {
         true => Part::empty(
             "No volumes yet",
-            "Create a volume for data that must outlive an instance.",
+            "Create a volume for data that must outlive a server.",
             Some(create),
         ),
         false => Part::empty(
@@ -109,7 +103,11 @@ async fn show(visit: Visit) -> Result<Page> {
     }
     let delete = button(&visit, &volume, "Delete", "delete")
         .disabled_if(!volume.instance_id.is_empty(), "Detach it first");
-    Ok(Page::new(&volume.name)
+    let mut page = Page::new(&volume.name);
+    if !volume.image_id.is_empty() && volume.instance_id.is_empty() {
+        page = page.button(button(&visit, &volume, "Launch a server", "launch"));
+    }
+    Ok(page
         .parent("Volumes", "/volumes")
         .status(Value::from_view(words::state(&volume)))
         .button(attach_or_detach(&visit, &volume))

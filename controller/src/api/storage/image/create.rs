@@ -25,6 +25,7 @@ use crate::agents::facts;
 use crate::api::compute::stream;
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::storage::upload;
+use crate::api::warning;
 use crate::auth::{Caller, Permit};
 use crate::context::SharedContext;
 use crate::sessions::attach::{Attached, FromGuest};
@@ -50,6 +51,7 @@ pub(super) async fn create(
     let instance = stream::find(context, permit.project, &change.instance).await?;
     image::edition(&state, permit.project, &name, &version)
         .map_err(|refusal| status::from_refusal(&refusal))?;
+    warning::if_volumes_are_left_out(&state, instance.id, "image");
     let command = RegisterImage {
         name,
         version,

@@ -1,6 +1,7 @@
 //! How exposed ports are shown: as a list, and in the details of their targets.
 
 use nube_proto::v1::ExposedPort;
+use nube_proto::v1::{ExplainPathRequest, PathExplanation};
 use nube_types::InstanceId;
 
 use crate::text::{money, time};
@@ -14,6 +15,22 @@ pub fn port(exposed: &ExposedPort) -> String {
 /// Returns the public address and port, such as `192.0.2.1:20000`.
 pub fn public(exposed: &ExposedPort) -> String {
     format!("{}:{}", exposed.public_address, exposed.public_port)
+}
+
+/// Returns the question whether traffic from the internet arrives at the port.
+pub fn path_from_internet(exposed: &ExposedPort) -> ExplainPathRequest {
+    ExplainPathRequest {
+        from: "internet".to_owned(),
+        to: exposed.public_address.clone(),
+        protocol: exposed.protocol.clone(),
+        port: exposed.public_port,
+    }
+}
+
+/// Returns whether the target's firewall drops the traffic.
+pub fn is_blocked(path: &PathExplanation) -> bool {
+    let mut failed = path.steps.iter().filter(|step| !step.passes);
+    failed.any(|step| step.stage.starts_with("ingress"))
 }
 
 /// Adds a target's ports to its details, and the other hosts that they depend on.

@@ -34,7 +34,7 @@ fn made_by(backup: &Backup) -> &'static str {
 }
 
 /// Returns what the owner must know about a backup, or nothing.
-fn warning(backup: &Backup) -> String {
+pub fn warning(backup: &Backup) -> String {
     let warnings = [
         (backup.damaged, "damaged, and not billed"),
         (

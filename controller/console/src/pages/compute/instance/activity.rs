@@ -7,6 +7,7 @@ use nube_present::metrics::percent;
 use nube_present::serial_log::plain;
 use nube_present::series::{self, Series};
 use nube_present::text::bytes;
+use nube_proto::v1::Instance;
 use nube_proto::v1::{GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsSample};
 
 use super::{command, frame, get, path};
@@ -16,6 +17,7 @@ use crate::visit::{Role, Visit};
 const EVENTS_MAX: usize = 500;
 const LOG_BYTES: u64 = 64 << 10;
 const RANGE_MINUTES_DEFAULT: u16 = 60;
+const MAIN_GRAPHS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 const MS_PER_MINUTE: u64 = 60_000;
 const MILLICORES_PER_VCPU: u64 = 1000;
 /// The lowest top of a chart of rates, in bytes per second. It keeps idle noise flat.
@@ -37,7 +39,7 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         page = page.card(Card::untitled().note(Tone::Warning, &metrics.problem));
     }
     if metrics.history.is_empty() && metrics.current.is_none() {
-        let text = "The host measures an instance every 10 seconds while it runs.";
+        let text = "The host measures a server every 10 seconds while it runs.";
         let empty = Part::empty("No measurements in the last hour", text, None);
         return Ok(page.card(Card::untitled().with(empty)));
     }
@@ -55,6 +57,24 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         [Field::select("minutes", "Range", ranges)],
     )));
     Ok(charts(&metrics).into_iter().fold(page, Page::card))
+}
+
+/// Returns the graphs of CPU and network for the first tab. That tab must not wait for the host, so it
+/// has none if they take long or fail. The tab with all graphs shows the cause.
+pub async fn main_graphs(visit: &Visit, instance: &Instance) -> Vec<Card> {
+    if !instance.node_reachable {
+        return Vec::new();
+    }
+    let request = GetInstanceMetricsRequest {
+        instance: instance.id.clone(),
+    };
+    match tokio::time::timeout(MAIN_GRAPHS_WAIT, visit.client.call("show usage", request)).await {
+        Ok(Ok(metrics)) if !metrics.history.is_empty() => {
+            let [cpu, _, network, ..] = charts(&metrics);
+            vec![cpu, network]
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
@@ -139,7 +159,7 @@ pub async fn log(visit: Visit) -> Result<Page> {
     };
     let missing = |text: &str| Part::empty("No output to show", text, None);
     let part = match log {
-        None => missing("The log is on the instance's host, which is not reachable."),
+        None => missing("The log is on the server's host, which is not reachable."),
         Some(Err(error)) => missing(error.lines().next().unwrap_or_default()),
         Some(Ok(log)) if log.is_empty() => missing("What the guest prints will appear here."),
         Some(Ok(log)) => Part::log("Serial log", plain(&log)),
@@ -173,7 +193,7 @@ pub async fn terminal(visit: Visit) -> Result<Page> {
     } else {
         let again = Button::new("Try again", path(&instance, "/terminal"));
         Part::empty(
-            "The instance is not running",
+            "The server is not running",
             "A terminal opens once it runs.",
             Some(again),
         )

@@ -106,7 +106,7 @@ pub async fn rebuild_form(visit: Visit) -> Result<Form> {
     let current = Choice::new("", format!("Its current image, {}", instance.image_name));
     let image = Field::select("image", "Image", [current]).choices(image::choices(&images));
     let warning = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
-                instance restarts, and its user-data runs again.";
+                server restarts, and its user-data runs again.";
     Ok(form(&instance, "Rebuild", command("rebuild", &instance))
         .warning(warning)
         .field(image.argument())
@@ -140,7 +140,7 @@ pub async fn edit_form(visit: Visit) -> Result<Form> {
         0 => "never".to_owned(),
         ms => time(ms),
     };
-    Ok(titled_form(&instance, "Edit instance", "Save", command)
+    Ok(titled_form(&instance, "Edit server", "Save", command)
         .field(name)
         .field(launch::protection_field().initially(if is_protected { "1" } else { "" }))
         .field(launch::expiry_field().example(expiry))
@@ -203,7 +203,7 @@ pub async fn detach_form(visit: Visit) -> Result<Form> {
         .argument(key)
         .argument(&instance.name);
     let force = Field::checkbox("force", "Even if it is the last key").flag("--force");
-    let warning = "The key can no longer log in to this instance. Open sessions continue.";
+    let warning = "The key can no longer log in to this server. Open sessions continue.";
     let title = format!("Remove key {key} from");
     Ok(titled_form(&instance, &title, "Remove key", command)
         .warning(warning)

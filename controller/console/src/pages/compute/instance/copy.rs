@@ -16,7 +16,7 @@ use crate::view::{Command, Field, Form, Part, Tone};
 use crate::visit::{Role, Visit};
 
 const BACKGROUND_NOTE: &str =
-    "A running instance keeps running. The disk is copied in the background.";
+    "A running server keeps running. The disk is copied in the background.";
 
 pub async fn clone_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
@@ -107,7 +107,7 @@ async fn instance_of_move(visit: &Visit) -> Result<Instance> {
     let operation = visit.client.call("show move", request).await?;
     match is_move_of(&operation, &instance.id) {
         true => Ok(instance),
-        false => Err(Error::new(Exit::NotFound, "The instance has no such move.")),
+        false => Err(Error::new(Exit::NotFound, "The server has no such move.")),
     }
 }
 
@@ -120,7 +120,7 @@ pub async fn cancel_form(visit: Visit) -> Result<Form> {
     let command = Command::new("operation cancel").argument(visit.parameter("operation"));
     Ok(
         titled_form(&instance, "Cancel the move of", "End the move", command)
-            .summary("The instance stays on its host."),
+            .summary("The server stays on its host."),
     )
 }
 

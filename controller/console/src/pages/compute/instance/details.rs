@@ -1,19 +1,28 @@
 //! The first tab of an instance: what it is, how to reach it, and what can be done with it.
 
 use nube_client::error::Result;
+use nube_present::text::mib;
+use nube_present::text::shell_word;
 use nube_present::view::{Fields, View};
 use nube_proto::v1::{
     GetInstanceRequest, GetOperationRequest, Instance, InstanceKind, InstanceState,
-    ListVolumesRequest,
 };
 
-use super::{PROTECTED, action, command, frame, is_container, media, screen};
+use super::{action, command, frame, is_container, screen};
+use super::{activity, network, path};
+use crate::pages::billing::bill::cost;
 use crate::pages::cluster::operation;
+use crate::pages::compute::launch;
 use crate::pages::identity::ssh_key;
 use crate::pages::label;
 use crate::values::segment;
+use crate::values::with_query;
+use crate::view::Tile;
 use crate::view::{Button, Card, Page, Part, Table, Tone, Value};
 use crate::visit::Visit;
+
+/// The average month, as in the prices of types.
+const HOURS_PER_MONTH: i64 = 730;
 
 pub async fn show(visit: Visit) -> Result<Page> {
     let request = GetInstanceRequest {
@@ -22,7 +31,7 @@ pub async fn show(visit: Visit) -> Result<Page> {
         with_boot_state: false,
         with_sleep_state: true,
     };
-    let instance = visit.client.call("show instance", request).await?;
+    let instance = visit.client.call("show server", request).await?;
     let mut page = frame(&visit, &instance).command(command("show", &instance));
     if !instance.reason.is_empty() {
         let is_failed = instance.state() == InstanceState::Failed;
@@ -34,54 +43,68 @@ pub async fn show(visit: Visit) -> Result<Page> {
         page =
             page.card(Card::untitled().note(Tone::Warning, nube_present::text::capitalized(&note)));
     }
-    // The watch reports the progress of neither a move nor user-data, so the page polls for them.
+    // The watch reports neither graphs nor the progress of a move or of user-data, so the page polls.
     if !instance.move_operation_id.is_empty() {
         page = page.card(move_card(&visit, &instance).await?).every(2);
-    } else if instance.has_user_data {
+    } else if instance.has_user_data || instance.state() == InstanceState::Running {
         page = page.every(10);
     }
-    // The network and login cards take their facts out of the details, and the rest remains.
+    // Other cards and tabs take their facts out of the details, and the rest remains.
     let mut details = instance.details();
-    let network_facts = [
-        "address",
-        "network",
-        "ipv6",
-        "elastic",
-        "exposed",
-        "depends on",
-        "groups",
-        "internet",
-        "mac",
-    ];
-    let mut network = Card::new("Network")
-        .half()
-        .with(details.take(&network_facts));
-    if instance.elastic_address.is_empty() {
-        network = network.button(crate::pages::network::exposed_port::button(
-            &visit,
-            &instance.name,
-        ));
-        network = network.button(Button::new("Associate an address", "/addresses"));
-    }
+    details.take(&network::FACTS);
+    details.take(&["price"]);
     let access = details.take(&["login user", "host key", "key update"]);
-    let overview = Card::new("Instance")
-        .half()
-        .button(action(&visit, &instance, "Edit", "/edit"))
-        .button(action(&visit, &instance, "Sleep settings", "/sleep-policy"))
-        .button(label::button(&visit, "instance", &instance.id));
     page = page
-        .card(overview.with(details))
-        .card(network)
+        .card(summary(&instance))
+        .card(network::internet(&visit, &instance).await?.half())
         .card(login(&visit, &instance, access).await?);
+    page.cards
+        .extend(activity::main_graphs(&visit, &instance).await);
+    page = page.card(settings(&visit, &instance).with(details));
     if !is_container(&instance) {
-        page = page
-            .card(screen::card(&visit, &instance))
-            .card(media::card(&visit, &instance));
+        page = page.card(screen::card(&visit, &instance));
     }
-    Ok(page
-        .card(volumes(&visit, &instance).await?)
-        .card(manage(&visit, &instance))
-        .watch(&["volume", "ssh_key"]))
+    Ok(page.watch(&["ssh_key", "security_group", "exposed_port"]))
+}
+
+fn summary(instance: &Instance) -> Card {
+    let currency = &instance.currency;
+    let month_nanos = instance
+        .price_nanos_per_hour
+        .saturating_mul(HOURS_PER_MONTH);
+    let bill = with_query("/bill", [("instance", instance.id.as_str())]);
+    let hourly = launch::hourly(instance.price_nanos_per_hour, currency);
+    let size = format!(
+        "{} vCPU, {} memory, {} disk",
+        instance.vcpus,
+        mib(instance.memory_mib),
+        mib(instance.disk_mib)
+    );
+    Card::untitled().with(Part::Tiles(vec![
+        Tile::new("Size", Value::from(&instance.instance_type).detail(size)),
+        Tile::new(
+            "Private address",
+            Value::from(&instance.private_ip).detail(&instance.network_name),
+        ),
+        Tile::new(
+            "Cost per month",
+            Value::link(cost(month_nanos, currency), bill)
+                .detail(format!("{hourly} while it runs, without VAT")),
+        ),
+    ]))
+}
+
+fn settings(visit: &Visit, instance: &Instance) -> Card {
+    let offer = |label, rest| action(visit, instance, label, rest);
+    let is_moving = !instance.move_operation_id.is_empty();
+    Card::new("Details")
+        .half()
+        .button(offer("Edit", "/edit"))
+        .button(label::button(visit, "instance", &instance.id))
+        .button(offer("Sleep settings", "/sleep-policy"))
+        .button(offer("Resize", "/resize"))
+        .button(offer("Clone", "/clone"))
+        .button(offer("Move", "/move").disabled_if(is_moving, "It is being moved"))
 }
 
 async fn move_card(visit: &Visit, instance: &Instance) -> Result<Card> {
@@ -95,7 +118,8 @@ async fn move_card(visit: &Visit, instance: &Instance) -> Result<Card> {
 }
 
 async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Card> {
-    let card = Card::new("Log in").half();
+    let terminal = Button::new("Open the terminal", path(instance, "/terminal"));
+    let card = Card::new("Log in").half().button(terminal);
     if instance.kind() == InstanceKind::Application {
         let text = "An application has no login. This runs a shell, if its image has one:";
         let shell = Part::Command(command("exec", instance).argument("sh"));
@@ -116,52 +140,26 @@ async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Ca
     let none = "It has no SSH key. Add one, or use the terminal.";
     let table = Table::new("SSH keys", &["SSH key", "Actions"])
         .rows(instance.ssh_key_ids.iter().map(row))
-        .or(Part::note(Tone::Warning, none));
+        .or(Part::text(none));
     Ok(card
         .button(action(visit, instance, "Add a key", "/keys"))
-        .with(Part::Command(command("ssh", instance)))
+        .with(ssh_line(instance).unwrap_or(Part::Command(command("ssh", instance))))
         .with(details)
         .with(table))
 }
 
-async fn volumes(visit: &Visit, instance: &Instance) -> Result<Card> {
-    let mut volumes = Vec::new();
-    if !instance.volume_ids.is_empty() {
-        let request = ListVolumesRequest {
-            instance: instance.id.clone(),
-            ..Default::default()
-        };
-        volumes = visit.client.all("list volumes", request).await?.volumes;
-    }
-    let next = "Attach one for data that must outlive the instance.";
-    let show_all = Button::new("Show volumes", "/volumes");
-    let table = Table::from_views("Volumes", &volumes).or_empty("No volumes", next, Some(show_all));
-    Ok(Card::new("Volumes").with(table))
-}
-
-fn manage(visit: &Visit, instance: &Instance) -> Card {
-    let offer = |label, rest| action(visit, instance, label, rest);
-    let is_moving = !instance.move_operation_id.is_empty();
-    let rebuild = offer("Rebuild", "/rebuild").disabled_if(instance.delete_protection, PROTECTED);
-    let disk = [
-        offer("Take a snapshot", "/snapshot"),
-        offer("Clone", "/clone"),
-        rebuild.danger(),
-    ];
-    let size_and_host = [
-        offer("Resize", "/resize"),
-        offer("Move", "/move").disabled_if(is_moving, "It is being moved"),
-    ];
-    let rescue = match instance.rescue_image_id.as_str() {
-        "" => offer("Rescue", "/rescue"),
-        _ => offer("End the rescue", "/unrescue"),
+/// Returns the line for a plain SSH client, if the instance has a public address or port for it.
+fn ssh_line(instance: &Instance) -> Option<Part> {
+    let login = |address: &str| shell_word(&format!("{}@{address}", instance.user));
+    let mut exposed = instance.exposed_ports.iter();
+    let line = match exposed.find(|port| port.port == 22 && port.protocol == "tcp") {
+        Some(port) => format!(
+            "ssh -p {} {}",
+            port.public_port,
+            login(&port.public_address)
+        ),
+        None if instance.elastic_address.is_empty() => return None,
+        None => format!("ssh {}", login(&instance.elastic_address)),
     };
-    let disk = (!is_container(instance))
-        .then_some(rescue)
-        .into_iter()
-        .chain(disk);
-    Card::new("Manage").with(Part::facts([
-        ("Size and host", Value::buttons(size_and_host)),
-        ("Disk", Value::buttons(disk)),
-    ]))
+    Some(Part::code("SSH command", line))
 }

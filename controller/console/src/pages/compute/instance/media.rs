@@ -80,7 +80,7 @@ async fn form(visit: Visit, change: Change) -> Result<Form> {
         Change::Boot => form("Boot a CD in", "Boot", "cd boot")
             .summary("The VM starts or reboots from this disc, once.")
             .field(power::force_field()),
-        Change::Rescue => form("Rescue instance", "Rescue", "rescue")
+        Change::Rescue => form("Rescue server", "Rescue", "rescue")
             .summary("The VM boots a small system with its address, SSH keys and disks.")
             .field(power::force_field()),
         Change::Unrescue => form("End the rescue of", "End the rescue", "unrescue")

@@ -9,6 +9,10 @@ use crate::pages::compute::launch;
 use crate::view::{Field, Form, Part, Value};
 use crate::visit::Visit;
 
+pub const DELETION_WARNING: &str = "This cannot be undone. All data is lost on a server's disk, and on \
+    volumes that are set to be deleted with it. Other volumes, backups and snapshots are kept, and are \
+    still billed.";
+
 pub fn force_field() -> Field {
     Field::checkbox("force", "Cut the power at once")
         .help("The guest does not shut down, and loses what it has not written to its disk.")
@@ -23,7 +27,7 @@ pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
         PowerAction::Start => {
             let price = launch::hourly(instance.price_nanos_per_hour, &instance.currency);
             form("Start")
-                .summary("Billing resumes when the instance runs.")
+                .summary("Billing resumes when the server runs.")
                 .note(Part::facts([("Price", Value::from(price))]))
         }
         PowerAction::Stop => form("Stop")
@@ -35,12 +39,7 @@ pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
         PowerAction::Reboot => form("Reboot")
             .summary("The guest shuts down and boots again. Its disk and addresses are kept.")
             .field(force),
-        PowerAction::Delete => {
-            let warning = "This cannot be undone. All data is lost on its disk, and on volumes \
-                        that are set to be deleted with it. Other volumes and its snapshots are \
-                        kept, and are still billed.";
-            form("Delete").warning(warning).danger()
-        }
+        PowerAction::Delete => form("Delete").warning(DELETION_WARNING).danger(),
     })
 }
 

@@ -45,7 +45,7 @@ fn obstacle(visit: &Visit, instance: &Instance) -> Option<Part> {
 pub fn card(visit: &Visit, instance: &Instance) -> Card {
     let part = obstacle(visit, instance).unwrap_or_else(|| match instance.state() {
         InstanceState::Running => Part::Thumbnail(path(instance, "")),
-        _ => Part::text("The instance is not running."),
+        _ => Part::text("The server is not running."),
     });
     let card = Card::new("Screen").half().with(part);
     match runs_windows(instance) {

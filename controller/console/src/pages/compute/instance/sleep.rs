@@ -26,7 +26,7 @@ pub fn routes() -> Vec<Route> {
 async fn sleep_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     Ok(Form::new(
-        format!("Put instance {} to sleep", instance.name),
+        format!("Put server {} to sleep", instance.name),
         "Sleep",
         command("sleep", &instance),
     )

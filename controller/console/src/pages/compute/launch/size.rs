@@ -74,7 +74,7 @@ fn is_for_containers(size: &InstanceType) -> bool {
 }
 
 fn field(choices: impl Iterator<Item = Choice>) -> Field {
-    Field::new(Control::Radios, "instance_type", "Type")
+    Field::new(Control::Radios, "instance_type", "Size")
         .choices(choices)
         .flag("--type")
 }
@@ -126,7 +126,7 @@ pub fn meter(row: &QuotaLeft) -> Option<Meter> {
 
 fn name(row: &QuotaLeft) -> &str {
     match row.resource.as_str() {
-        "instances" => "Instance",
+        "instances" => "Server",
         "vcpus" => "vCPU",
         "memory_mib" => "Memory",
         "disk_mib" => "Disk",

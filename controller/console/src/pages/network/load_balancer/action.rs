@@ -49,7 +49,7 @@ async fn address_field(visit: &Visit) -> Result<Field> {
         names,
         &list.next_page_token,
     )
-    .help("One of your unused addresses. Without one, only instances of the network reach it.")
+    .help("One of your unused addresses. Without one, only servers of the network reach it.")
     .flag("--address"))
 }
 
@@ -62,7 +62,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     let labels = Field::text("target_labels", "Target labels")
         .required()
         .example("app=web")
-        .help("Targets are the network's instances with all of them, as `app=web,tier=front`.")
+        .help("Targets are the network's servers with all of them, as `app=web,tier=front`.")
         .flag("--target-label");
     let check = |name, label| Field::new(Control::Number, name, label).advanced();
     let port = check("health_port", "Health check port")
@@ -138,14 +138,14 @@ async fn target_form(visit: &Visit, verb: &str, command: &'static str) -> Result
 async fn drain_form(visit: Visit) -> Result<Form> {
     let form = target_form(&visit, "Drain", "load-balancer drain").await?;
     Ok(form.note(Part::text(
-        "The instance gets no new connections. Existing ones stay open.",
+        "The server gets no new connections. Existing ones stay open.",
     )))
 }
 
 async fn undrain_form(visit: Visit) -> Result<Form> {
     let form = target_form(&visit, "Resume", "load-balancer undrain").await?;
     Ok(form.note(Part::text(
-        "The instance gets new connections again while it is healthy.",
+        "The server gets new connections again while it is healthy.",
     )))
 }
 

@@ -55,7 +55,7 @@ async fn create_form(_: Visit) -> Result<Form> {
     let isolated = Field::checkbox("isolated", "Isolate it from the internet").flag("--isolated");
     Ok(
         Form::new("Create a network", "Create network", "network create")
-            .summary("Its instances reach each other by address and by name.")
+            .summary("Its servers reach each other by address and by name.")
             .parent("Networks", "/networks")
             .field(Field::new_name("lab"))
             .field(range)
@@ -76,13 +76,13 @@ async fn create(visit: Visit) -> Result<Done> {
 }
 
 async fn connect_form(visit: Visit) -> Result<Form> {
-    let text = "Instances in subnets with a default route can reach the internet at once. Their \
+    let text = "Servers in subnets with a default route can reach the internet at once. Their \
         security groups still decide what passes.";
     Ok(form(&get(&visit).await?, "Connect", "network attach-gateway").note(Part::text(text)))
 }
 
 async fn isolate_form(visit: Visit) -> Result<Form> {
-    let warning = "Its instances lose their internet access at once, and public addresses no \
+    let warning = "Its servers lose their internet access at once, and public addresses no \
         longer reach them.";
     Ok(
         form(&get(&visit).await?, "Isolate", "network detach-gateway")

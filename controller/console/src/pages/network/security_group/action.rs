@@ -94,7 +94,7 @@ async fn add_rule_form(visit: Visit) -> Result<Form> {
     };
     let help = "An address, a range or a security group. `0.0.0.0/0` is every IPv4 address.";
     Ok(form(&group, "Add a rule", "Add rule", command)
-        .summary("The rule allows traffic, also for running instances.")
+        .summary("The rule allows traffic, also for running servers.")
         .field(Field::select("direction", "Direction", directions))
         .field(Field::select("protocol", "Protocol", protocols).flag("--protocol"))
         .field(ports)
@@ -152,13 +152,12 @@ async fn instance_form(visit: &Visit, verb: &str, command: &'static str) -> Resu
 
 async fn apply_form(visit: Visit) -> Result<Form> {
     let form = instance_form(&visit, "Apply", "security-group attach").await?;
-    Ok(form
-        .summary("The instance keeps its other groups. Traffic passes if any of them allows it."))
+    Ok(form.summary("The server keeps its other groups. Traffic passes if any of them allows it."))
 }
 
 async fn remove_form(visit: Visit) -> Result<Form> {
     let form = instance_form(&visit, "Remove", "security-group detach").await?;
-    let warning = "Connections that only this group allows are cut. An instance without groups \
+    let warning = "Connections that only this group allows are cut. A server without groups \
         gets the default group.";
     Ok(form.warning(warning).danger())
 }
@@ -170,7 +169,7 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
         instance: visit.get("instance"),
         ..Default::default()
     };
-    let instance = visit.client.call("show instance", request).await?;
+    let instance = visit.client.call("show server", request).await?;
     let network = network::find(&visit, instance.network_id).await?;
     let mut security_groups = instance.security_groups;
     security_groups.retain(|name| *name != group.name);

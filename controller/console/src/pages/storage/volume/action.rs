@@ -71,7 +71,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     Ok(
         with_settings(form, visit.is_checked("image").then_some("image")).field(
             image
-                .help("An instance can boot from a copy of an image.")
+                .help("A server can boot from a copy of an image.")
                 .flag("--image"),
         ),
     )
@@ -181,7 +181,7 @@ async fn edit_form(visit: Visit) -> Result<Form> {
     ];
     let on_deletion = Field::select(
         "delete_with_instance",
-        "When its instance is deleted",
+        "When its server is deleted",
         choices,
     )
     .initially(volume.delete_with_instance.to_string())

@@ -4,23 +4,29 @@ use std::cmp::Reverse;
 
 use nube_client::error::Result;
 use nube_present::resource::cluster::operation;
+use nube_present::resource::storage::backup::warning;
+use nube_proto::v1::AcknowledgeBackupRequest;
 use nube_proto::v1::{
     Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
     ListBackupsRequest, OperationKind, OperationState, Volume,
 };
 
-use super::{action, button, path, schedule, tabbed};
+use super::{action, button, path, schedule};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
+use crate::view::for_browser;
 use crate::view::{Button, Card, Command, Field, Form, Page, Table, Tone};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::visit::{Role, Visit};
 
-const LIST: &str = "/volumes/backups";
+pub const LIST: &str = "/volumes/backups";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
-        Route::page(schedule::PATH, schedule::list),
+        Route::page(LIST, list)
+            .menu(Menu::Backups, 10, "Backups")
+            .shows("backup"),
+        Route::page(schedule::PATH, schedule::list).menu(Menu::Backups, 20, "Schedules"),
         Route::action("/volumes/schedules/set", schedule::set_form, schedule::set),
         Route::action(
             "/volumes/schedules/{id}/delete",
@@ -30,55 +36,80 @@ pub fn routes() -> Vec<Route> {
         Route::action("/volumes/{id}/back-up", create_form, create),
         Route::action("/volumes/backups/{id}/restore", restore_form, restore),
         Route::action("/volumes/backups/{id}/delete", delete_form, delete),
+        Route::action("/volumes/backups/{id}/release", release_form, release),
     ]
 }
 
-async fn get(visit: &Visit) -> Result<Backup> {
+pub async fn get(visit: &Visit) -> Result<Backup> {
     let request = GetBackupRequest {
         backup: visit.parameter("id"),
     };
     visit.client.call("show backup", request).await
 }
 
-fn table(visit: &Visit, backups: &[Backup]) -> Table {
-    Table::with_actions("Backups", backups, |backup| {
+/// Returns the table of backups. `instance` is the id of the instance that they can be restored to.
+pub fn table(visit: &Visit, backups: &[Backup], instance: Option<&str>) -> Table {
+    let buttons = |backup: &Backup| {
         let button =
             |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", backup.id));
-        [button("Restore", "restore"), button("Delete", "delete")]
-    })
+        let in_place = instance.map(|id| {
+            visit.button(
+                Role::Member,
+                "Restore",
+                format!("/instances/{id}/backups/{}/restore", backup.id),
+            )
+        });
+        let new_server = (!backup.image_id.is_empty()).then(|| button("New server", "launch"));
+        let release = backup.held.then(|| button("Release", "release"));
+        let offered = in_place
+            .into_iter()
+            .chain(new_server)
+            .chain([button("New volume", "restore")]);
+        let offered =
+            offered.map(|button| button.disabled_if(backup.damaged, "The backup is damaged"));
+        Vec::from_iter(offered.chain(release).chain([button("Delete", "delete")]))
+    };
+    let mut table = Table::with_actions("Backups", backups, buttons);
+    for (row, backup) in table.rows.iter_mut().zip(backups) {
+        if let Some(name) = row.first_mut() {
+            name.detail = for_browser(&warning(backup));
+        }
+    }
+    table
 }
 
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListBackupsRequest::default();
-    let list = visit.list("list backups", request).await?;
-    let volumes = Button::new("Show volumes", "/volumes");
-    let table = table(&visit, &list.backups)
-        .paged(&visit, &list.next_page_token)
+    let mut list = visit.list("list backups", request).await?;
+    list.backups
+        .sort_by_key(|backup| Reverse(backup.created_at_ms));
+    let servers = Button::new("Show servers", "/instances");
+    let table = table(&visit, &list.backups, None)
+        .paged_in_order(&visit, &list.next_page_token)
         .or_empty(
             "No backups yet",
-            "Open a volume, and back it up.",
-            Some(volumes),
+            "Open a server or a volume, and back it up.",
+            Some(servers),
         );
-    Ok(tabbed(Page::new("Backups"))
-        .summary("Copies of disks. They stay when their disk is deleted.")
+    Ok(Page::new("Backups")
+        .summary("Copies of disks, which stay when their disk is deleted. To put one back on its server, open that server's Backups tab.")
         .card(Card::untitled().with(table))
         .command(Command::new("backup list"))
         .watch(&["backup"]))
 }
 
-/// Returns the volume's newest backups, and its last attempt if that is running or has failed.
-pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
+/// Returns a card for the backups of a disk, with the last attempt if it is running or has failed.
+pub async fn with_last_attempt(visit: &Visit, back_up: Button, disk_id: &str) -> Result<Card> {
     let operations = crate::pages::cluster::operation::all(visit, false).await?;
     let last = operations
         .into_iter()
         .filter(|operation| {
-            operation.kind() == OperationKind::Backup && operation.resource_id == volume.id
+            operation.kind() == OperationKind::Backup && operation.resource_id == disk_id
         })
         .max_by_key(|operation| operation.created_at_ms)
         .unwrap_or_default();
     let is_running = operation::is_running(&last);
-    let back_up =
-        button(visit, volume, "Back up", "back-up").disabled_if(is_running, "A backup is running");
+    let back_up = back_up.disabled_if(is_running, "A backup is running");
     let mut card = Card::new("Backups").button(back_up);
     if is_running {
         card = card.note(
@@ -92,16 +123,22 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
         );
     }
 
+    Ok(card)
+}
+
+pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
+    let back_up = button(visit, volume, "Back up", "back-up");
+    let card = with_last_attempt(visit, back_up, &volume.id).await?;
     let request = ListBackupsRequest::default();
     let mut backups = visit.client.all("list backups", request).await?.backups;
     backups.retain(|backup| backup.source_id == volume.id);
     backups.sort_by_key(|backup| Reverse(backup.created_at_ms));
-    if backups.len() > PAGE_SIZE as usize {
-        backups.truncate(PAGE_SIZE as usize);
-        card = card.button(Button::new("All backups", LIST));
-    }
     let next = "Back up the volume to keep a copy of its data in the object store.";
-    Ok(card.with(table(visit, &backups).or_empty("No backups yet", next, None)))
+    Ok(card.with(
+        table(visit, &backups, None)
+            .paged_in_order(visit, "")
+            .or_empty("No backups yet", next, None),
+    ))
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {
@@ -182,4 +219,21 @@ async fn delete(visit: Visit) -> Result<Done> {
     };
     visit.client.call("delete backup", request).await?;
     Ok(Done::go(LIST, "Deleted the backup."))
+}
+
+async fn release_form(visit: Visit) -> Result<Form> {
+    let backup = get(&visit).await?;
+    let command = Command::new("backup acknowledge").argument(&backup.name);
+    Ok(Form::new(format!("Release backup {}", backup.name), "Release backup", command)
+        .summary("A recovery has used it. Once you have checked the server, let its schedule delete it again.")
+        .parent("Backups", LIST))
+}
+
+async fn release(visit: Visit) -> Result<Done> {
+    let request = AcknowledgeBackupRequest {
+        request_id: visit.request_id(),
+        backup: visit.parameter("id"),
+    };
+    visit.client.call("release backup", request).await?;
+    Ok(Done::go(LIST, "Released the backup."))
 }

@@ -1,7 +1,9 @@
 //! Backup schedules of instances and volumes.
 
 use nube_client::error::{Error, Exit, Result};
+use nube_present::resource::storage::backup::interval;
 use nube_present::resource::storage::backup::parse_interval;
+use nube_proto::v1::BackupSchedule;
 use nube_proto::v1::{
     BackupSource, DeleteBackupScheduleRequest, ListBackupSchedulesRequest, ListInstancesRequest,
     ListVolumesRequest, SetBackupScheduleRequest,
@@ -9,10 +11,13 @@ use nube_proto::v1::{
 use nube_types::VolumeId;
 
 use crate::action::Done;
+use crate::values::segment;
 use crate::view::{Card, Choice, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 pub const PATH: &str = "/volumes/schedules";
+const DAY_SECONDS: u64 = 86_400;
+const KEEP_DEFAULT: u32 = 7;
 
 /// Returns the source that the id of a volume or of an instance names.
 fn source(id: String) -> BackupSource {
@@ -49,7 +54,7 @@ pub async fn list(visit: Visit) -> Result<Page> {
         "A schedule backs up a server or a volume by itself.",
         None,
     );
-    Ok(super::tabbed(Page::new("Backup schedules"))
+    Ok(Page::new("Backup schedules")
         .button(
             visit
                 .button(Role::Member, "Schedule backups", format!("{PATH}/set"))
@@ -58,6 +63,23 @@ pub async fn list(visit: Visit) -> Result<Page> {
         .card(Card::untitled().with(table))
         .command(Command::new("backup schedules"))
         .every(30))
+}
+
+/// The form starts with a disk's schedule, so that a change of one value expires no other backups.
+async fn current_or_default(visit: &Visit, source_id: &str) -> Result<BackupSchedule> {
+    let list = visit
+        .client
+        .all("list schedules", ListBackupSchedulesRequest::default())
+        .await?;
+    let current = list
+        .schedules
+        .into_iter()
+        .find(|schedule| schedule.source_id == source_id);
+    Ok(current.unwrap_or(BackupSchedule {
+        every_seconds: DAY_SECONDS,
+        keep: KEEP_DEFAULT,
+        ..Default::default()
+    }))
 }
 
 pub async fn set_form(visit: Visit) -> Result<Form> {
@@ -82,6 +104,18 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
     let chosen = Some(disks.value())
         .filter(|id| !id.is_empty())
         .unwrap_or("INSTANCE");
+    let root = volumes
+        .iter()
+        .find(|volume| volume.is_root && volume.instance_id == chosen);
+    let current = current_or_default(&visit, root.map_or(chosen, |volume| &volume.id)).await?;
+    let period = |name, label, flag, count: u32| {
+        let field = Field::text(name, label).flag(flag);
+        if count == 0 {
+            field.advanced()
+        } else {
+            field.initially(count)
+        }
+    };
     let command = command("backup schedule", chosen)
         .switch("--all-disks", !chosen.starts_with(VolumeId::PREFIX));
     Ok(Form::new("Schedule backups", "Save", command)
@@ -94,18 +128,33 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
             Field::text("every_seconds", "Every")
                 .required()
                 .help("Such as `6h` or `1d`.")
-                .initially("1d")
+                .initially(interval(current.every_seconds))
                 .flag("--every"),
         )
         .field(
             Field::text("keep", "Backups to keep")
                 .required()
-                .initially(7)
+                .initially(current.keep)
                 .flag("--keep"),
         )
-        .field(Field::text("keep_hourly", "Hourly backups to keep as well").flag("--keep-hourly"))
-        .field(Field::text("keep_daily", "Daily backups to keep as well").flag("--keep-daily"))
-        .field(Field::text("keep_weekly", "Weekly backups to keep as well").flag("--keep-weekly")))
+        .field(period(
+            "keep_hourly",
+            "Hourly backups to keep as well",
+            "--keep-hourly",
+            current.keep_hourly,
+        ))
+        .field(period(
+            "keep_daily",
+            "Daily backups to keep as well",
+            "--keep-daily",
+            current.keep_daily,
+        ))
+        .field(period(
+            "keep_weekly",
+            "Weekly backups to keep as well",
+            "--keep-weekly",
+            current.keep_weekly,
+        )))
 }
 
 pub async fn set(visit: Visit) -> Result<Done> {
@@ -121,7 +170,35 @@ pub async fn set(visit: Visit) -> Result<Done> {
         keep_weekly: visit.number("keep_weekly")?.unwrap_or(0),
     };
     visit.client.call("schedule backups", request).await?;
-    Ok(Done::go(PATH, "Saved."))
+    Ok(Done::go(
+        page_of(&visit.get("source")),
+        "Saved the schedule.",
+    ))
+}
+
+/// Returns the page that shows the schedule of an instance or a volume.
+fn page_of(source_id: &str) -> String {
+    match source_id.starts_with(VolumeId::PREFIX) {
+        true => PATH.to_owned(),
+        false => format!("/instances/{}/backups", segment(source_id)),
+    }
+}
+
+/// Backs up all disks of an instance every day, and keeps the backups of a week.
+pub async fn set_daily(visit: &Visit, instance_id: &str) -> Result<()> {
+    let request = SetBackupScheduleRequest {
+        request_id: visit.request_id_of(&format!("schedule {instance_id}")),
+        source: Some(source(instance_id.to_owned())),
+        all_disks: true,
+        every_seconds: DAY_SECONDS,
+        keep: KEEP_DEFAULT,
+        ..Default::default()
+    };
+    visit
+        .client
+        .call("schedule backups", request)
+        .await
+        .map(drop)
 }
 
 pub async fn delete_form(visit: Visit) -> Result<Form> {
@@ -151,5 +228,8 @@ pub async fn delete(visit: Visit) -> Result<Done> {
         source: Some(source(visit.parameter("id"))),
     };
     visit.client.call("remove schedule", request).await?;
-    Ok(Done::go(PATH, "Removed the schedule."))
+    Ok(Done::go(
+        page_of(&visit.parameter("id")),
+        "Removed the schedule.",
+    ))
 }

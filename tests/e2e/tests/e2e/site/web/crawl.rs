@@ -35,7 +35,7 @@ pub const VARIANTS: [(&str, &str, u32); 4] = [
     ("dark-wide", "dark", 1280),
     ("light-phone", "light", 375),
 ];
-const SETUP: [&str; 21] = [
+const SETUP: [&str; 24] = [
     "launch micro --name web --label app=web",
     "address pool add 198.51.100.0/28",
     "address allocate www",
@@ -50,6 +50,9 @@ const SETUP: [&str; 21] = [
     "volume create data --size 64MiB",
     "volume attach data web",
     "backup create --volume data",
+    "backup create web --all-disks --name nightly",
+    "backup schedule web --all-disks --every 1d --keep 7",
+    "webhook create alerts https://example.com/nube",
     "snapshot create before --from web",
     "invite guest@example.com --print",
     "budget set --monthly 50",
@@ -84,6 +87,8 @@ fn one_of_each() -> Result<Cloud> {
     for line in SETUP {
         ctl(&cloud, line)?;
     }
+    super::offer_ports(&cloud)?;
+    ctl(&cloud, "expose web 80")?;
     for (kind, name) in RESOURCES {
         cloud.ctl(&["label", kind, name, &format!("note={MARKUP}")])?;
     }
@@ -382,7 +387,9 @@ fn every_page_is_accessible_in_every_variant() -> Result<()> {
     let pages = crawl(&Visitor::logged_in(cloud, &login)?)?;
     let screenshots = std::env::var_os("NUBE_SCREENSHOTS").map(PathBuf::from);
     let mut inspection = Inspection::begin(cloud, &login, screenshots)?;
-    for url in samples(&pages).values() {
+    // Only forms lead to these.
+    let unlinked = ["/search?q=web", "/selected-instances/delete?id=web&id=off"];
+    for url in samples(&pages).into_values().chain(unlinked) {
         inspection.visit(url)?;
     }
     inspection.end()

@@ -219,7 +219,7 @@ impl Tour<'_> {
         self.browser().open("/p/acme/instances/web/delete")?;
         self.submit(&[])?;
         self.follow(&["/instances"])?;
-        self.browser().wait_for("#content", "No instances yet")
+        self.browser().wait_for("#content", "No servers yet")
     }
 
     fn customer_copies_the_disk(&mut self) -> Result<()> {
@@ -229,9 +229,13 @@ impl Tour<'_> {
         self.follow(&["/snapshots", "/restore"])?;
         self.submit(&[])?;
         self.browser().wait_for(".badge", "succeeded")?;
-        self.follow(&["/volumes", "/volumes/schedules", "/volumes/schedules/set"])?;
+        self.follow(&[
+            "/volumes/backups",
+            "/volumes/schedules",
+            "/volumes/schedules/set",
+        ])?;
         self.submit(&[])?;
-        self.browser().wait_for("table", "web")
+        self.browser().wait_for(".facts", "Backups kept")
     }
 
     fn customer_invites_a_colleague(&mut self) -> Result<()> {
@@ -265,7 +269,9 @@ impl Tour<'_> {
         self.submit(&[("_email", OWNER), ("_password", PASSWORD)])?;
         wait_until_live(self.browser())?;
         self.follow(&["/customers", "/invoices"])?;
-        self.browser().open("/p/acme/customer")?;
+        self.browser().open(&format!("/search?q={CUSTOMER}"))?;
+        self.press("table a[href$='/p/acme/customer']")?;
+        self.browser().wait_for("table", COLLEAGUE)?;
         self.follow(&["/paid"])?;
         self.submit(&[])?;
         self.browser().wait_for("#notice", "is paid")

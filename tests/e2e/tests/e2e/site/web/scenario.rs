@@ -58,6 +58,7 @@ impl Tenant<'_> {
 
     fn add_key(&self) -> Result<()> {
         let public_key = new_public_key(self.cloud, "laptop")?;
+        self.follow("/members")?;
         self.follow("/ssh-keys")?;
         self.follow("/ssh-keys/add")?;
         self.browser.fill("name", "laptop")?;
@@ -82,7 +83,7 @@ impl Tenant<'_> {
     fn launch(&self) -> Result<()> {
         let browser = self.browser;
         self.follow("/instances")?;
-        browser.wait_for("#content", "No instances yet")?;
+        browser.wait_for("#content", "No servers yet")?;
         browser.script("window.isFirstLoad = true")?;
         let list = browser.new_window()?;
         browser.open("/instances/launch")?;
@@ -180,7 +181,7 @@ impl Tenant<'_> {
         self.follow("/delete")?;
         self.submit("web")?;
         self.follow("/instances")?;
-        self.browser.wait_for("#content", "No instances yet")
+        self.browser.wait_for("#content", "No servers yet")
     }
 }
 

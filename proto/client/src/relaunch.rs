@@ -1,21 +1,22 @@
-//! `launch --backup`: restores a backup's disks to new volumes, and completes the launch request.
+//! Launches a new instance from a backup: restores its disks to new volumes, and completes the launch
+//! request. In each function, `request_id` gets a different name for each mutation.
 
-use nube_client::Client;
-use nube_client::error::{Error, Result};
 use nube_proto::v1::{
-    BackupDisk, BackupInstance, CreateVolumeRequest, DeleteVolumeRequest, InstanceBehavior,
-    LaunchInstancesRequest, VolumeAttachment,
+    Backup, BackupDisk, BackupInstance, CreateVolumeRequest, DeleteVolumeRequest, GetBackupRequest,
+    InstanceBehavior, LaunchInstancesRequest, VolumeAttachment,
 };
 
-use crate::output::progress::warn;
+use crate::Client;
+use crate::error::{Error, Exit, Result};
 
 /// Fills in what the request leaves out. Returns the names of the new volumes.
 pub async fn prepare(
     client: &Client,
     backup: String,
     request: &mut LaunchInstancesRequest,
+    request_id: impl Fn(&str) -> String,
 ) -> Result<Vec<String>> {
-    let backup = super::get(client, backup).await?;
+    let backup = get(client, backup).await?;
     let name = &backup.name;
     if backup.image_id.is_empty() {
         return Err(
@@ -25,7 +26,7 @@ pub async fn prepare(
         );
     }
     let original = backup.instance.unwrap_or_else(|| {
-        warn(&format!(
+        client.warn(format!(
             "backup `{name}` does not record a type, network or security groups; the defaults apply"
         ));
         let root = BackupDisk {
@@ -43,9 +44,17 @@ pub async fn prepare(
     let mut volumes = Vec::new();
     for disk in disks {
         let is_root = restored.is_empty();
-        let volume = match restore(client, &disk, &request.name, is_root).await {
+        let volume = match restore(
+            client,
+            &disk,
+            &request.name,
+            is_root,
+            request_id(&disk.backup_id),
+        )
+        .await
+        {
             Ok(volume) => volume,
-            Err(error) => return Err(undo(client, restored, error).await),
+            Err(error) => return Err(undo(client, restored, error, request_id).await),
         };
         restored.push(volume.clone());
         let path = disk.path;
@@ -55,6 +64,12 @@ pub async fn prepare(
     request.boot_volume = volumes.next().unwrap_or_default().volume;
     request.volumes.splice(..0, volumes);
     Ok(restored)
+}
+
+async fn get(client: &Client, backup: String) -> Result<Backup> {
+    client
+        .call("show backup", GetBackupRequest { backup })
+        .await
 }
 
 /// Copies each setting that the request leaves out. Returns the disks to restore.
@@ -103,6 +118,7 @@ async fn restore(
     disk: &BackupDisk,
     instance: &str,
     is_root: bool,
+    request_id: String,
 ) -> Result<String> {
     let name = if is_root {
         instance.to_owned()
@@ -111,11 +127,11 @@ async fn restore(
         return Err(Error::failed(text)
             .hint("restore the others with `cloudctl backup restore`, and use --boot-volume"));
     } else {
-        let part = super::get(client, disk.backup_id.clone()).await?;
+        let part = get(client, disk.backup_id.clone()).await?;
         format!("{instance}-{}", part.source_name)
     };
     let request = CreateVolumeRequest {
-        request_id: client.request_id(),
+        request_id,
         name,
         backend: disk.backend,
         backup: disk.backup_id.clone(),
@@ -125,13 +141,25 @@ async fn restore(
     Ok(volume.name)
 }
 
-/// Deletes the volumes of a launch that has failed. If the launch has succeeded unnoticed, the
-/// volumes are attached and stay.
-pub async fn undo(client: &Client, volumes: Vec<String>, mut error: Error) -> Error {
+/// Deletes the volumes of a launch that was refused.
+pub async fn undo(
+    client: &Client,
+    volumes: Vec<String>,
+    mut error: Error,
+    request_id: impl Fn(&str) -> String,
+) -> Error {
+    // Without an answer the launch may have succeeded, and a used request id is that of an earlier
+    // launch, which has the same volumes.
+    if error.exit() == Exit::Unavailable || error.reason() == "REQUEST_ID_REUSED" {
+        let stays = |error: Error, volume| {
+            error.detail(format!("volume `{volume}` was restored, and stays"))
+        };
+        return volumes.into_iter().fold(error, stays);
+    }
     for volume in volumes {
         let kept = format!("volume `{volume}` was restored, and could not be deleted again");
         let request = DeleteVolumeRequest {
-            request_id: client.request_id(),
+            request_id: request_id(&format!("undo {volume}")),
             volume,
         };
         let deleted = client.call("delete volume", request).await;

@@ -1,0 +1,224 @@
+//! An instance's addresses and firewall, and whether the internet reaches it.
+
+use std::collections::BTreeSet;
+
+use nube_client::error::{Error, Result};
+use nube_present::resource::network::exposed_port::{is_blocked, path_from_internet, port, public};
+use nube_present::view::View;
+use nube_proto::v1::DesiredState;
+use nube_proto::v1::{ExposedPort, Instance, SecurityRule, TrafficDirection};
+
+use super::{action, command, fetch, frame, get, path, titled_form};
+use crate::action::Done;
+use crate::pages::network::exposed_port;
+use crate::pages::network::security_group::{self, public as public_ports};
+use crate::route::Route;
+use crate::sitemap::place_of;
+use crate::values::with_query;
+use crate::view::for_browser;
+use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::Visit;
+
+/// The details that this tab shows, and the first one does not.
+pub const FACTS: [&str; 9] = [
+    "address",
+    "network",
+    "ipv6",
+    "elastic",
+    "exposed",
+    "depends on",
+    "groups",
+    "internet",
+    "mac",
+];
+/// Each checked port costs a call.
+const CHECKED_PORTS_MAX: usize = 16;
+/// Below this, only the ports of HTTP and HTTPS get a link. Above it, web applications are common.
+const APPLICATION_PORT_MIN: u32 = 1024;
+/// The ports of remote desktops and databases, which a browser cannot use.
+const NO_WEB_PORTS: [u32; 6] = [3306, 3389, 5432, 5900, 6379, 27017];
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/instances/{id}/network", show),
+        Route::action("/instances/{id}/open", open_form, open),
+    ]
+}
+
+fn url(way_in: &ExposedPort) -> Option<String> {
+    let scheme = match way_in.port {
+        _ if way_in.protocol != "tcp" => return None,
+        443 | 8443 => "https",
+        80 => "http",
+        port if port >= APPLICATION_PORT_MIN && !NO_WEB_PORTS.contains(&port) => "http",
+        _ => return None,
+    };
+    Some(format!("{scheme}://{}", public(way_in)))
+}
+
+/// Returns the exposed ports, and those that the firewall opens on the instance's own public address.
+fn ways_in(instance: &Instance, rules: &[SecurityRule]) -> Vec<ExposedPort> {
+    let open = BTreeSet::from_iter(rules.iter().filter_map(public_ports::opened_by));
+    let own = open
+        .into_iter()
+        .filter(|_| !instance.elastic_address.is_empty())
+        .map(|port| ExposedPort {
+            protocol: port.protocol.to_owned(),
+            port: port.number.into(),
+            public_address: instance.elastic_address.clone(),
+            public_port: port.number.into(),
+            ..Default::default()
+        });
+    instance.exposed_ports.iter().cloned().chain(own).collect()
+}
+
+/// Returns whether a rule lets some addresses reach the port.
+fn admits_some(rule: &SecurityRule, way_in: &ExposedPort) -> bool {
+    let is_for_addresses = rule.direction() == TrafficDirection::Ingress && rule.group.is_empty();
+    is_for_addresses
+        && rule.protocol == way_in.protocol
+        && (rule.port_min..=rule.port_max).contains(&way_in.port)
+}
+
+async fn way_in_row(
+    visit: &Visit,
+    instance: &Instance,
+    rules: &[SecurityRule],
+    way_in: &ExposedPort,
+) -> Result<Vec<Value>> {
+    let explained = visit
+        .client
+        .call("explain path", path_from_internet(way_in))
+        .await?;
+    let mut buttons = Vec::new();
+    let state = if is_blocked(&explained) && rules.iter().any(|rule| admits_some(rule, way_in)) {
+        Value::badge("restricted", Tone::Neutral).detail("to some addresses")
+    } else if is_blocked(&explained) {
+        let open = with_query("/open", [("ports", port(way_in).as_str())]);
+        buttons.push(action(visit, instance, "Open the firewall", &open));
+        Value::badge("blocked", Tone::Bad)
+    } else if explained.passes {
+        Value::badge("open", Tone::Good)
+    } else {
+        let failed = explained.steps.iter().find(|step| !step.passes);
+        Value::badge("unreachable", Tone::Neutral)
+            .detail(for_browser(failed.map_or("", |step| &step.detail)))
+    };
+    let address = match url(way_in) {
+        Some(url) => Value {
+            url: Some(url.clone()),
+            ..url.into()
+        },
+        None => Value::code(public(way_in)),
+    };
+    Ok(vec![
+        address,
+        port(way_in).into(),
+        state,
+        Value::buttons(buttons),
+    ])
+}
+
+/// Returns the card with the public addresses and ports, each with its link and its state.
+pub async fn internet(visit: &Visit, instance: &Instance) -> Result<Card> {
+    let groups = security_group::of_instance(visit, instance).await?;
+    let rules = Vec::from_iter(groups.into_iter().flat_map(|group| group.rules));
+    let mut rows = Vec::new();
+    if instance.desired_state() != DesiredState::Deleted {
+        for way_in in ways_in(instance, &rules).iter().take(CHECKED_PORTS_MAX) {
+            rows.push(way_in_row(visit, instance, &rules, way_in).await?);
+        }
+    }
+    let none = Part::text(match instance.elastic_address.as_str() {
+        "" => "It has no public IPv4 address and no exposed port. A web server needs port 80."
+            .to_owned(),
+        address => format!(
+            "Its public address is `{address}`. The Network tab shows what its firewall lets in."
+        ),
+    });
+    let table = Table::new(
+        "Public ports",
+        &["Public address", "Port", "State", "Actions"],
+    )
+    .rows(rows);
+    Ok(Card::new("Reachable from the internet")
+        .button(exposed_port::button(visit, &instance.name))
+        .with(table.or(none)))
+}
+
+async fn firewall(visit: &Visit, instance: &Instance) -> Result<Card> {
+    let known = security_group::first_groups(visit).await?;
+    let mut rules = Vec::<SecurityRule>::new();
+    let mut sources = Vec::new();
+    for group in security_group::of_instance(visit, instance).await? {
+        let named = security_group::named_rules(&group, &known).into_iter();
+        for rule in named.filter(|rule| rule.direction() == TrafficDirection::Ingress) {
+            rules.push(rule);
+            sources.push(Value::link(
+                &group.name,
+                place_of("security_group", &group.id),
+            ));
+        }
+    }
+    let table =
+        Table::from_views("Inbound rules", &rules).column("Security group", sources.into_iter());
+    Ok(Card::new("Firewall")
+        .button(action(visit, instance, "Open ports", "/open"))
+        .button(Button::new("All security groups", "/firewall"))
+        .with(Part::text(
+            "These rules let traffic in. All other inbound traffic is dropped.",
+        ))
+        .with(table.or(Part::text("There is none."))))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let addresses = Card::new("Addresses")
+        .button(Button::new("Exposed ports", "/exposed-ports"))
+        .button(Button::new("Public addresses", "/addresses"))
+        .with(instance.details().take(&FACTS));
+    Ok(frame(&visit, &instance)
+        .card(internet(&visit, &instance).await?)
+        .card(firewall(&visit, &instance).await?)
+        .card(addresses)
+        .command(command("show", &instance))
+        .watch(&["security_group", "exposed_port", "address"]))
+}
+
+async fn open_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    // The submission reports a list that is not valid.
+    let ports = public_ports::parse(&visit.get("ports")).unwrap_or_default();
+    let group = if ports.is_empty() {
+        "GROUP".to_owned()
+    } else {
+        public_ports::group_name(&ports)
+    };
+    let command = Command::new("security-group attach")
+        .argument(&instance.name)
+        .argument(group);
+    let field = Field::text("ports", "Ports")
+        .required()
+        .example("80, 443")
+        .help("For UDP, write `53/udp`.");
+    Ok(titled_form(&instance, "Open the firewall of", "Open the firewall", command)
+        .summary("Anybody can then connect to these ports, if they are exposed or the server has a public address.")
+        .field(field).preview(Part::text("The command needs a group with these rules, which this form makes.")))
+}
+
+pub async fn open_ports(visit: &Visit, instance: &str, ports: &str) -> Result<()> {
+    let ports = public_ports::parse(ports).map_err(|rule| Error::invalid("ports", rule))?;
+    if ports.is_empty() {
+        return Err(Error::invalid("ports", "Enter a port, such as 80."));
+    }
+    public_ports::open(visit, &fetch(visit, instance.to_owned()).await?, &ports).await
+}
+
+async fn open(visit: Visit) -> Result<Done> {
+    let instance = get(&visit).await?;
+    open_ports(&visit, &instance.id, &visit.get("ports")).await?;
+    Ok(Done::go(
+        path(&instance, "/network"),
+        "The firewall lets this traffic in now.",
+    ))
+}
