@@ -3,7 +3,6 @@
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
-use std::process::Command;
 
 use anyhow::{Result, bail};
 
@@ -79,7 +78,6 @@ pub fn is_available(need: &str) -> Result<bool> {
         "CAP_SYS_RESOURCE" => {
             has_capability(&fs::read_to_string("/proc/self/status")?, SYS_RESOURCE)
         }
-        "micromamba" => Command::new(need).arg("--version").output().is_ok(),
         _ => bail!("the runner cannot detect `{need}`: add it to `is_available`"),
     })
 }
@@ -99,7 +97,7 @@ mod test {
         for (reason, level, needs) in [
             (None, Level::Cargo, None),
             (Some("tests/run"), Level::Quick, None),
-            (Some("CI; needs micromamba"), Level::Ci, Some("micromamba")),
+            (Some("CI; needs /dev/kvm"), Level::Ci, Some("/dev/kvm")),
             (Some("suite site"), Level::Suite("site".into()), None),
         ] {
             assert_eq!(Marker::parse(reason)?, Marker::Test { level, needs });

@@ -133,6 +133,22 @@ impl Table {
         }
     }
 
+    /// Removes columns that the page makes obvious.
+    pub fn without(mut self, headings: &[&str]) -> Self {
+        let is_kept = Vec::from_iter(
+            self.columns
+                .iter()
+                .map(|(name, _)| !headings.contains(&name.as_str())),
+        );
+        self.columns
+            .retain(|(name, _)| !headings.contains(&name.as_str()));
+        for row in &mut self.rows {
+            let mut is_kept = is_kept.iter();
+            row.retain(|_| is_kept.next() == Some(&true));
+        }
+        self
+    }
+
     /// Gives each row a checkbox. Each button leads to a form, with the checked ids as `id`.
     pub fn selectable(mut self, ids: impl Iterator<Item = String>, buttons: Vec<Button>) -> Self {
         let firsts = self.rows.iter_mut().filter_map(|row| row.first_mut());

@@ -89,7 +89,7 @@ fn one_controller_keeps_its_state() -> Result<()> {
 }
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite releases"]
 fn three_controllers_keep_their_state() -> Result<()> {
     opens_twice(THREE)
 }

@@ -165,8 +165,12 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
     }))
 }
 
-pub fn resource_title(resource: &str) -> &str {
-    match resource {
+pub fn resource_title(resource: &str) -> String {
+    if let Some(size) = resource.strip_prefix("asleep.") {
+        return format!("{size}, asleep");
+    }
+    let title = match resource {
+        "exposed-port" => "Exposed port",
         "address" => "Elastic address",
         "backup" => "Backup storage",
         "disk" => "Disk storage",
@@ -174,7 +178,8 @@ pub fn resource_title(resource: &str) -> &str {
         "internet-out" => "Internet traffic",
         "snapshot" => "Snapshot storage",
         other => other,
-    }
+    };
+    title.to_owned()
 }
 
 async fn price_list(visit: Visit) -> Result<Page> {

@@ -242,7 +242,7 @@ fn summary(preview: &LaunchPreview) -> Vec<Part> {
             .map(budget::funds)
             .unwrap_or_default();
         parts.push(Part::facts([
-            ("Type", Value::from(&preview.instance_type)),
+            ("Size", Value::from(&preview.instance_type)),
             ("Price while running", hour.detail(month)),
             (
                 "Price while stopped",

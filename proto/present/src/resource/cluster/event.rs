@@ -19,6 +19,7 @@ fn action(code: &str) -> String {
         .replace(".state", ".state changed")
         .replace("principal", "member")
         .replace("ssh", "SSH");
+    let words = words.replace("instance.", "server.");
     capitalized(&words.replace('_', " ").replace('.', ": "))
 }
 

@@ -88,7 +88,7 @@ impl View for SecurityGroup {
     fn columns(&self, _: u64) -> Fields {
         let mut name = Value::link(&self.name, "security_group", &self.id);
         if is_default(self) {
-            name = name.detail("for instances without another group");
+            name = name.detail("for servers without another group");
         }
         Fields::new("NAME|Security group", name)
             .with(">RULES", self.rules.len())
@@ -124,7 +124,7 @@ pub fn peer(rule: &SecurityRule) -> Value {
             Value::link(&rule.prefix_list, "prefix_list", &rule.prefix_list)
                 .detail("the ranges of this prefix list")
         }
-        "" => Value::from(&rule.group).detail("instances with this security group"),
+        "" => Value::from(&rule.group).detail("servers with this security group"),
         range @ "0.0.0.0/0" => Value::code(range).detail("any IPv4 address"),
         range @ "::/0" => Value::code(range).detail("any IPv6 address"),
         range => Value::code(range),

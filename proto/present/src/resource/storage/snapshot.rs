@@ -30,7 +30,11 @@ impl View for Snapshot {
             .with("COPY", copy)
             .with("->DISK", mib(self.virtual_size_bytes >> 20))
             .with(">STORED", stored(self))
-            .with("*>A MONTH|Per month", money(self.price_nanos_per_month, 4))
+            .with(
+                "*>A MONTH|Per month",
+                Value::from(money(self.price_nanos_per_month, 4))
+                    .brief(crate::text::cents(self.price_nanos_per_month)),
+            )
             .with("CREATED|Taken", time(self.created_at_ms))
             .with("+ID", &self.id)
             .with("/LABELS", Value::labels(&self.labels))

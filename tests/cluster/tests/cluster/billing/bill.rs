@@ -199,7 +199,7 @@ fn the_currency_is_chosen_at_setup() -> Result<()> {
 }
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite billing"]
 fn a_large_type_is_launched_overcommitted_and_retired() -> Result<()> {
     let cloud = up()?;
     cloud.import("micro")?;

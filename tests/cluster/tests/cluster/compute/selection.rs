@@ -39,7 +39,7 @@ fn a_label_selects_instances_and_one_failure_spares_the_others() -> Result<()> {
         1,
         "did not change: web-2",
     )?;
-    ensure!(error.contains("protected"), "{error}");
+    ensure!(error.contains("delete protection"), "{error}");
     assert_eq!(names("list")?, "db web-2");
     Ok(())
 }

@@ -29,7 +29,7 @@ fn shim(record: &serde_json::Value) -> anyhow::Result<Process> {
 }
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite network"]
 fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
     let cloud = cloud(Size {
         controllers: 1,
@@ -238,7 +238,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite compute"]
 fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let greedy_shim = shim(&launch(&cloud, "greedy", &[])?)?;

@@ -41,10 +41,3 @@ fn log_in(browser: &Browser, login: &Login) -> Result<()> {
 fn wait_until_live(browser: &Browser) -> Result<()> {
     browser.wait_until("document.querySelector('#live[data-state=live]')")
 }
-
-/// Offers ports on the first host's address, which the test's own machine reaches.
-fn offer_ports(cloud: &Cloud) -> Result<()> {
-    let host = cloud.json(&["node", "show", "node-1"])?;
-    let address = nube_harness::storage::text(&host, "overlay_address")?;
-    ctl(cloud, &format!("uplink add-ports {address} 20000-20099")).map(drop)
-}

@@ -78,6 +78,7 @@ async fn backups(visit: &Visit, instance: &Instance, root_id: &str) -> Result<Ca
     let next = "A backup brings this server back after a mistake or the loss of its host.";
     Ok(card.with(
         table
+            .without(&["Disk", "Size", "Made by"])
             .paged_in_order(visit, "")
             .or_empty("No backups yet", next, None),
     ))
@@ -135,7 +136,7 @@ async fn snapshots(visit: &Visit, instance: &Instance) -> Result<Card> {
     );
     Ok(Card::new("Snapshots")
         .button(action(visit, instance, "Take a snapshot", "/snapshot"))
-        .with(table.or(none)))
+        .with(table.without(&["Server"]).or(none)))
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {

@@ -56,15 +56,16 @@ pub async fn show(visit: Visit) -> Result<Page> {
     let access = details.take(&["login user", "host key", "key update"]);
     page = page
         .card(summary(&instance))
-        .card(network::internet(&visit, &instance).await?.half())
-        .card(login(&visit, &instance, access).await?);
+        .card(network::internet(&visit, &instance).await?);
     page.cards
         .extend(activity::main_graphs(&visit, &instance).await);
-    page = page.card(settings(&visit, &instance).with(details));
+    page = page.card(login(&visit, &instance, access).await?);
     if !is_container(&instance) {
         page = page.card(screen::card(&visit, &instance));
     }
-    Ok(page.watch(&["ssh_key", "security_group", "exposed_port"]))
+    Ok(page
+        .card(settings(&visit, &instance).with(details))
+        .watch(&["ssh_key", "security_group", "exposed_port"]))
 }
 
 fn summary(instance: &Instance) -> Card {
@@ -98,7 +99,6 @@ fn settings(visit: &Visit, instance: &Instance) -> Card {
     let offer = |label, rest| action(visit, instance, label, rest);
     let is_moving = !instance.move_operation_id.is_empty();
     Card::new("Details")
-        .half()
         .button(offer("Edit", "/edit"))
         .button(label::button(visit, "instance", &instance.id))
         .button(offer("Sleep settings", "/sleep-policy"))

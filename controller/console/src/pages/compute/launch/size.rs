@@ -42,7 +42,7 @@ pub async fn field_for_launch(
             ..choice(size)
         })
     };
-    let automatic = Choice::new("", "Automatic").detail("The smallest type that suits the image");
+    let automatic = Choice::new("", "Automatic").detail("The smallest that suits the system");
     let offered = all(visit).await?;
     let offered = offered
         .iter()

@@ -85,6 +85,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .sort_by_key(|backup| Reverse(backup.created_at_ms));
     let servers = Button::new("Show servers", "/instances");
     let table = table(&visit, &list.backups, None)
+        .without(&["Made by"])
         .paged_in_order(&visit, &list.next_page_token)
         .or_empty(
             "No backups yet",
@@ -136,6 +137,7 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
     let next = "Back up the volume to keep a copy of its data in the object store.";
     Ok(card.with(
         table(visit, &backups, None)
+            .without(&["Disk"])
             .paged_in_order(visit, "")
             .or_empty("No backups yet", next, None),
     ))

@@ -108,53 +108,50 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
         .iter()
         .find(|volume| volume.is_root && volume.instance_id == chosen);
     let current = current_or_default(&visit, root.map_or(chosen, |volume| &volume.id)).await?;
-    let period = |name, label, flag, count: u32| {
-        let field = Field::text(name, label).flag(flag);
+    let command = command("backup schedule", chosen)
+        .switch("--all-disks", !chosen.starts_with(VolumeId::PREFIX));
+    let form = Form::new("Schedule backups", "Save", command)
+        .summary(
+            "It replaces an earlier schedule. Only data that has changed is stored and billed.",
+        )
+        .parent("Backup schedules", PATH)
+        .field(disks);
+    Ok(setting_fields(&current).into_iter().fold(form, Form::field))
+}
+
+fn setting_fields(current: &BackupSchedule) -> [Field; 5] {
+    let period = |name, kind: &str, flag, count: u32| {
+        let field = Field::text(name, format!("{kind} backups to keep as well")).flag(flag);
         if count == 0 {
             field.advanced()
         } else {
             field.initially(count)
         }
     };
-    let command = command("backup schedule", chosen)
-        .switch("--all-disks", !chosen.starts_with(VolumeId::PREFIX));
-    Ok(Form::new("Schedule backups", "Save", command)
-        .summary(
-            "It replaces an earlier schedule. Only data that has changed is stored and billed.",
-        )
-        .parent("Backup schedules", PATH)
-        .field(disks)
-        .field(
-            Field::text("every_seconds", "Every")
-                .required()
-                .help("Such as `6h` or `1d`.")
-                .initially(interval(current.every_seconds))
-                .flag("--every"),
-        )
-        .field(
-            Field::text("keep", "Backups to keep")
-                .required()
-                .initially(current.keep)
-                .flag("--keep"),
-        )
-        .field(period(
+    [
+        Field::text("every_seconds", "Every")
+            .required()
+            .help("Such as `6h` or `1d`.")
+            .initially(interval(current.every_seconds))
+            .flag("--every"),
+        Field::text("keep", "Backups to keep")
+            .required()
+            .initially(current.keep)
+            .flag("--keep"),
+        period(
             "keep_hourly",
-            "Hourly backups to keep as well",
+            "Hourly",
             "--keep-hourly",
             current.keep_hourly,
-        ))
-        .field(period(
-            "keep_daily",
-            "Daily backups to keep as well",
-            "--keep-daily",
-            current.keep_daily,
-        ))
-        .field(period(
+        ),
+        period("keep_daily", "Daily", "--keep-daily", current.keep_daily),
+        period(
             "keep_weekly",
-            "Weekly backups to keep as well",
+            "Weekly",
             "--keep-weekly",
             current.keep_weekly,
-        )))
+        ),
+    ]
 }
 
 pub async fn set(visit: Visit) -> Result<Done> {

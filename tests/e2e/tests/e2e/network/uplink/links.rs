@@ -30,7 +30,7 @@ fn upload(site: &Site<'_>, to: SocketAddr, bytes: usize) -> Result<()> {
 }
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite network"]
 fn old_and_new_guests_send_large_transfers_over_links_of_1420_bytes() -> Result<()> {
     site(|site| {
         site.open_to("0.0.0.0/0")?;

@@ -171,7 +171,7 @@ impl Site<'_> {
 }
 
 #[test]
-#[ignore = "CI; needs micromamba"]
+#[ignore = "suite site"]
 fn a_container_is_applied_and_destroyed() -> Result<()> {
     // The provider would wait another 40 seconds for the volume.
     let options =

@@ -87,7 +87,6 @@ fn one_of_each() -> Result<Cloud> {
     for line in SETUP {
         ctl(&cloud, line)?;
     }
-    super::offer_ports(&cloud)?;
     ctl(&cloud, "expose web 80")?;
     for (kind, name) in RESOURCES {
         cloud.ctl(&["label", kind, name, &format!("note={MARKUP}")])?;

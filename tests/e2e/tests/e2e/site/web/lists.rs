@@ -7,7 +7,7 @@ use nube_e2e::{containers, ctl};
 use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl};
 
-use super::{log_in, offer_ports};
+use super::log_in;
 
 /// Returns the texts of a page's links that start with `prefix`, in their order.
 fn names(visitor: &Visitor, url: &str, prefix: &str) -> Result<Vec<String>> {
@@ -32,7 +32,7 @@ fn a_list_is_sorted_and_searched_across_its_pages(cloud: &Cloud, visitor: &Visit
         Vec::from_iter(groups(50..=55))
     );
     assert_eq!(
-        names(visitor, "/firewall?sort=-Name", "group-")?,
+        names(visitor, "/firewall?sort=-Security+group", "group-")?,
         Vec::from_iter(groups(6..=55).rev())
     );
     assert_eq!(
@@ -129,7 +129,7 @@ fn a_deletion_of_which_rows_fail_can_be_repeated(cloud: &Cloud, visitor: &Visito
             .with_status(200)?
             .body;
         ensure!(
-            page.contains("2 of 4 failed") && page.contains("protected"),
+            page.contains("2 of 4 failed") && page.contains("delete protection"),
             "{page}"
         );
     }
@@ -144,7 +144,6 @@ fn a_deletion_of_which_rows_fail_can_be_repeated(cloud: &Cloud, visitor: &Visito
 #[ignore = "suite site"]
 fn lists_sort_search_and_change_several_rows() -> Result<()> {
     let cloud = &containers(1)?;
-    offer_ports(cloud)?;
     ctl(
         cloud,
         "launch micro-container --name web --count 3 --wait running",

@@ -5,9 +5,9 @@ use nube_e2e::browser::Browser;
 use nube_e2e::web::{Login, listener};
 use nube_harness::{Cloud, Cloudctl, Size};
 
-use super::{log_in, offer_ports};
+use super::log_in;
 
-const GREETING: &str = "Fresh bread";
+const HOME_PAGE: &str = "Fresh bread";
 /// The line in `inittab` starts the web server at every boot.
 const SETUP: &str = "#!/bin/sh
 mkdir -p /srv/www; echo Fresh bread >/srv/www/index.html
@@ -116,7 +116,7 @@ impl Customer<'_> {
         let page = self
             .cloud
             .ctl(&["exec", "copy", "--", "cat", "/srv/www/index.html"])?;
-        assert_eq!(page.trim(), GREETING);
+        assert_eq!(page.trim(), HOME_PAGE);
         Ok(())
     }
 
@@ -150,7 +150,6 @@ fn with_customer(width: u32, more: impl FnOnce(&Customer<'_>) -> Result<()>) -> 
         nodes: 1,
     })?;
     cloud.import("micro-container")?;
-    offer_ports(cloud)?;
     let browser = Browser::start(cloud, &listener(cloud, 1))?;
     browser.emulate("light", width)?;
     browser.open("/")?;
@@ -158,12 +157,12 @@ fn with_customer(width: u32, more: impl FnOnce(&Customer<'_>) -> Result<()>) -> 
 
     let customer = Customer { cloud, browser };
     let link = customer.launch()?;
-    customer.site_shows(&link, GREETING)?;
+    customer.site_shows(&link, HOME_PAGE)?;
     customer.back_up()?;
     customer.destroy_files(width < 720)?;
     customer.site_shows(&link, "Not Found")?;
     customer.restore()?;
-    customer.site_shows(&link, GREETING)?;
+    customer.site_shows(&link, HOME_PAGE)?;
     more(&customer)?;
     cloud.verify_bill()
 }
