@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use protox::Compiler;
 use protox::prost::Message;
-use protox::prost_reflect::{ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor};
+use protox::prost_reflect::{ExtensionDescriptor, FieldDescriptor, MessageDescriptor};
 
 /// The API's packages. New files in these directories are picked up automatically.
 const PACKAGES: [&str; 3] = ["nube/v1", "nube/agent/v1", "nube/peer/v1"];
@@ -204,7 +204,7 @@ fn added(compiler: &Compiler) -> Result<String, String> {
     Ok(format!("match method {{ {arms} _ => None }}"))
 }
 
-/// Generates an expression that finds the first field with the option `since` that is set in a
+/// Generates an expression that finds the newest field with the option `since` that is set in a
 /// variable called `message`. Returns `None` if the message cannot contain such a field.
 fn search_expression(message: &MessageDescriptor, option: &ExtensionDescriptor) -> Option<String> {
     let is_outside_oneof = |field: &FieldDescriptor| {
@@ -212,20 +212,23 @@ fn search_expression(message: &MessageDescriptor, option: &ExtensionDescriptor) 
             .containing_oneof()
             .is_none_or(|oneof| oneof.is_synthetic())
     };
+    let newer = |first: String, next: String| format!("newer({first}, {next})");
     let fields = message.fields().filter(is_outside_oneof);
     let searches = fields.filter_map(|field| {
         let name = field.name();
         let since = field.options().get_extension(option).as_u32()?;
-        Some(match field.kind() {
-            _ if since > 0 => format!("is_set(&message.{name}).then_some(({name:?}, {since}))"),
-            Kind::Message(inner) => format!(
-                "message.{name}.iter().find_map(|message| {})",
-                search_expression(&inner, option)?
-            ),
-            _ => return None,
-        })
+        let own =
+            (since > 0).then(|| format!("is_set(&message.{name}).then_some(({name:?}, {since}))"));
+        let inner = field
+            .kind()
+            .as_message()
+            .and_then(|inner| search_expression(inner, option));
+        let inner = inner.map(|search| {
+            format!("message.{name}.iter().map(|message| {search}).fold(None, newer)")
+        });
+        own.into_iter().chain(inner).reduce(newer)
     });
-    searches.reduce(|first, next| format!("{first}.or({next})"))
+    searches.reduce(newer)
 }
 
 /// Implements `Rpc` for each unary method of the public API, and `Paged` for those with pages.

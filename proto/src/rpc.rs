@@ -40,11 +40,20 @@ pub trait Mutation: Message {
     fn labels(&mut self) -> Vec<(&'static str, &mut Labels)>;
 }
 
-/// Returns the first field with the option `since` that is set in an encoded request, and the
+/// Returns the newest field with the option `since` that is set in an encoded request, and the
 /// cluster version that the option names.
 pub fn added_field(method: &str, request: &[u8]) -> Option<(&'static str, u32)> {
     fn is_set<T: Default + PartialEq>(value: &T) -> bool {
         *value != T::default()
+    }
+    type Added = Option<(&'static str, u32)>;
+    fn newer(first: Added, next: Added) -> Added {
+        let version = |added: Added| added.map(|(_, version)| version);
+        if version(next) > version(first) {
+            next
+        } else {
+            first
+        }
     }
     include!(concat!(env!("OUT_DIR"), "/added.rs"))
 }

@@ -95,6 +95,23 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
     check_fields_added_after(VERSION_2).map(drop)
 }
 
+#[test]
+fn an_older_added_field_does_not_hide_a_newer_one() -> Result<()> {
+    let pool = protobuf::compile(&workspace().join("proto"))?;
+    let launch = pool
+        .get_message_by_name("nube.v1.LaunchInstancesRequest")
+        .expect("the message");
+    let mut request = DynamicMessage::new(launch);
+    request.set_field_by_name("expose", Value::List(vec![Value::String("80".into())]));
+    request.set_field_by_name("start_priority", Value::U32(1));
+    let path = "/nube.v1.InstanceService/LaunchInstances";
+    assert_eq!(
+        added::field(path, &request.encode_to_vec()),
+        Some(("start_priority", 3))
+    );
+    Ok(())
+}
+
 /// Checks the request fields that were added after `release`, and returns their number.
 fn check_fields_added_after(release: &str) -> Result<usize> {
     let facts = fixture::interface(release)?;
