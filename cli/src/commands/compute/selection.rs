@@ -13,7 +13,7 @@ use crate::complete;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct Selection {
-    /// Names or ids.
+    /// Name or id of each instance, from `cloudctl list`.
     #[arg(value_name = "NAME", required_unless_present = "labels", add = complete::names("instance"))]
     pub instances: Vec<String>,
 

@@ -133,8 +133,11 @@ impl Customer<'_> {
             .cloud
             .ctl(&["security-group", "show", "open-22-80", "-o", "json"])?;
         ensure!(!group.contains("EGRESS"), "{group}");
-        let groups = &self.cloud.json(&["show", "my-shop"])?["security_groups"];
-        assert_eq!(*groups, serde_json::json!(["default", "open-22-80"]));
+        // The API orders the groups by their random ids.
+        let groups = self.cloud.json(&["show", "my-shop"])?["security_groups"].take();
+        let mut groups: Vec<String> = serde_json::from_value(groups)?;
+        groups.sort();
+        assert_eq!(groups, ["default", "open-22-80"]);
 
         browser.open("/exposed-ports/create?target=my-shop&port=8080&open=1")?;
         self.submit("leads to port 8080")?;
