@@ -104,9 +104,9 @@ impl AccessKeyService for Notes {
             ..AccessKey::default()
         };
         ok(CreateAccessKeyResponse {
-            warnings: Vec::new(),
             access_key: Some(access_key),
             token: TOKEN.into(),
+            ..Default::default()
         })
     }
     async fn list_access_keys(
@@ -192,6 +192,18 @@ impl ProjectService for Notes {
         _: Request<SetProjectIsolationRequest>,
     ) -> Answer<Project> {
         ok(project())
+    }
+    async fn get_project_contents(
+        &self,
+        _: Request<nube_proto::v1::GetProjectContentsRequest>,
+    ) -> Answer<nube_proto::v1::ProjectContents> {
+        not_admin()
+    }
+    async fn close_project(
+        &self,
+        _: Request<nube_proto::v1::CloseProjectRequest>,
+    ) -> Answer<nube_proto::v1::Operation> {
+        not_admin()
     }
     async fn delete_project(
         &self,

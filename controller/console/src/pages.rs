@@ -19,6 +19,8 @@ pub fn routes() -> Vec<Route> {
     let modules = [
         identity::access_key::routes,
         identity::own_login::routes,
+        identity::leaving::routes,
+        billing::payment::routes,
         network::address::routes,
         network::exposed_port::routes,
         network::uplink::routes,

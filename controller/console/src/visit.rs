@@ -128,10 +128,12 @@ impl Context {
         let parsed = (!text.is_empty()).then(|| parser(text)).transpose();
         parsed.map_err(|rule| {
             let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
-            Error::invalid(
-                name,
-                format!("{} `{quoted}`: {rule}", name.replace('_', " ")),
-            )
+            // People type amounts and sizes in other units than the API's.
+            let words = name
+                .trim_end_matches("_nanos")
+                .trim_end_matches("_mib")
+                .replace('_', " ");
+            Error::invalid(name, format!("{words} `{quoted}`: {rule}"))
         })
     }
 

@@ -358,6 +358,7 @@ mod test {
                     uploads: Vec::new(),
                     isolation_min: None,
                     isolation_min_binding: None,
+                    closure: None,
                 })
                 .expect("encoded"),
             ),

@@ -69,6 +69,7 @@ use crate::identity::person;
 use crate::identity::person::change::ChangePerson;
 use crate::identity::person::login::LogIn;
 pub use crate::identity::principal::{CreatePrincipal, SetRole};
+pub use crate::identity::project::closure::CloseProject;
 pub use crate::identity::project::command::{CreateProject, SetProjectIsolation};
 use crate::identity::session::{self, Session};
 pub use crate::identity::ssh_key::ImportSshKey;
@@ -277,7 +278,7 @@ commands! {
         => account::set_buyer, After account::note_buyer;
     69 since 1 SetVatRate { 0 project: ProjectId, 1 rate: Option<u32> }
         => account::set_vat_rate, After account::note_vat_rate;
-    70 since 1 AddCredit(c: AddCredit) => account::add_credit, After account::note_credit;
+    70 since 1 AddCredit(c: AddCredit) => account::payment::add, After account::note_credit;
     71 since 1 SetPrepaid { 0 project: ProjectId, 1 is_prepaid: bool }
         => account::set_prepaid, After account::note_prepaid;
     /// `None` removes it.
@@ -479,4 +480,9 @@ commands! {
         => backup_schedule::set, After backup_schedule::note_set;
     178 since 3 RecordClusterBackup { 0 revision: u64, 1 attempt: backup_schedule::Attempt }
         => backup_schedule::record;
+    /// Starts to delete the project with its contents.
+    179 since 3 CloseProject(c: CloseProject)
+        => project::closure::close, After project::closure::note;
+    180 since 3 RemovePayment { 0 project: ProjectId, 1 number: u64 }
+        => account::payment::remove, After account::payment::note_remove;
 }

@@ -397,6 +397,7 @@ fn derived(state: &State, violations: &mut Vec<String>) {
         && rebuilt.pinned == state.derived.pinned
         && rebuilt.owned == state.derived.owned
         && rebuilt.project_names == state.derived.project_names
+        && rebuilt.project_members == state.derived.project_members
         && rebuilt.transitional == state.derived.transitional
         && rebuilt.expiring == state.derived.expiring
         && rebuilt.deleted == state.derived.deleted

@@ -204,7 +204,7 @@ pub(crate) fn not_empty(kind: Kind, name: Name, users: &str, names: Vec<String>)
 }
 
 /// Returns the first few names in order and quoted, followed by the number of the others.
-fn listed(mut names: Vec<String>) -> String {
+pub(crate) fn listed(mut names: Vec<String>) -> String {
     names.sort();
     let named = names.iter().take(NAMED_MAX).map(|name| format!("`{name}`"));
     let named = named.collect::<Vec<_>>().join(", ");

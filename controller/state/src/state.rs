@@ -5,7 +5,8 @@ use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
 use nube_billing::{PriceBook, Subject};
 use nube_types::{
-    ImageId, InstanceId, Mib, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs,
+    ImageId, InstanceId, Mib, Name, NetworkId, NodeId, PrincipalId, ProjectId, RequestId,
+    TimestampMs,
 };
 
 use crate::change_log::ChangeLog;
@@ -71,6 +72,8 @@ pub struct Derived {
     /// Sums over `placed`, `pinned`, `owed`, local volumes and moves.
     pub node_use: OrdMap<NodeId, NodeUse>,
     pub project_names: OrdMap<Name, ProjectId>,
+    /// The principals that have a role in each project.
+    pub project_members: OrdSet<(ProjectId, PrincipalId)>,
     /// Instances with a deadline, by the start of their state.
     pub transitional: OrdSet<(TimestampMs, InstanceId)>,
     /// Instances by their expiry time.
@@ -219,6 +222,9 @@ impl Derived {
                 .project_names
                 .insert(project.name.clone(), project.id);
         }
+        for principal in state.principals.iter() {
+            derived.project_members.extend(principal.memberships());
+        }
         for request in state.requests.iter() {
             let project = &request.request.project;
             let id = request.request.id;
@@ -355,6 +361,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         uploads: Vec::new(),
         isolation_min: None,
         isolation_min_binding: None,
+        closure: None,
     };
     project::put(state, default);
     Ok(Outcome::Done)

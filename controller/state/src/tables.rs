@@ -8,6 +8,7 @@ use nube_billing::{PriceBook, PriceVersion, Transition, UsageInterval};
 use nube_types::{ProjectId, TimestampMs};
 
 use crate::billing::account::Account;
+use crate::billing::account::payment::Payment;
 use crate::billing::archive::Archive;
 use crate::billing::books::Books;
 use crate::billing::invoice::Invoice;
@@ -223,6 +224,7 @@ tables! {
     65: damaged_files: DamagedFile;
     66: problems: Problem;
     67: cluster_backups: ClusterBackupSchedule;
+    68: payments: Payment;
 }
 
 impl State {

@@ -7,7 +7,8 @@ use nube_client::error::Result;
 use nube_present::budget::{in_force, or_warnings, runway, threshold};
 use nube_proto::v1::{
     AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest,
-    ListAccountsResponse, SetBudgetRequest, SetPrepaidRequest,
+    ListAccountsResponse, ListPaymentsRequest, RemovePaymentRequest, SetBudgetRequest,
+    SetPrepaidRequest,
 };
 
 use self::args::{Amount, Budget as Verb, Credit, Set};
@@ -83,6 +84,14 @@ pub async fn credit(app: &App, verb: Credit) -> Result<()> {
             return app
                 .output
                 .message(&response, |style| table(style, &response));
+        }
+        Credit::Payments => {
+            let response = client.call("list payments", ListPaymentsRequest {}).await?;
+            return app.output.list(&response, &response.payments);
+        }
+        Credit::Undo { number } => {
+            let request = RemovePaymentRequest { request_id, number };
+            client.call("remove payment", request).await?
         }
         Credit::Add(amount) => add(amount, 1, None).await?,
         Credit::Remove {

@@ -1,6 +1,7 @@
 //! The `project` commands.
 
 pub mod args;
+mod closure;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
@@ -53,7 +54,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             app.output.details(&project)
         }
-        Verb::Delete { name, confirm } => delete(app, &client, name, confirm).await,
+        Verb::Delete(args) if args.with_contents => closure::run(app, &client, args).await,
+        Verb::Delete(args) => delete(app, &client, args.name, args.confirm).await,
     }
 }
 
@@ -79,7 +81,11 @@ async fn delete(
         request_id: client.request_id(),
         project: project.id.clone(),
     };
-    let done = client.call("delete project", request).await?;
+    let done = client.call("delete project", request).await;
+    let done = done.map_err(|error| match error.reason() {
+        "NOT_EMPTY" => error.hint("--with-contents deletes all of that too"),
+        _ => error,
+    })?;
     let name = escape(&project.name);
     let left = credit.map(|amount| {
         format!(

@@ -5,5 +5,6 @@ pub(crate) mod budget;
 pub(crate) mod customer;
 pub(crate) mod invoice;
 pub(crate) mod party;
+pub mod payment;
 pub(crate) mod price;
 pub(crate) mod sales;

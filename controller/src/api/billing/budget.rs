@@ -10,7 +10,7 @@ use nube_state::command::AddCredit;
 use nube_state::{Account, Command, Kind, State};
 use nube_types::limits::THRESHOLDS_PER_BUDGET_MAX;
 use nube_types::{Nanos, ProjectId};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, Change, mutate};
 use crate::archive::{Reader, with_reader};
@@ -134,7 +134,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
     }
 }
 
-fn balance(state: &State, account: &Account) -> Nanos {
+pub(crate) fn balance(state: &State, account: &Account) -> Nanos {
     let used = budget::uninvoiced(state, account.project);
     account.credit.balance(account.vat(state), used)
 }
@@ -292,6 +292,36 @@ impl BudgetService for Service {
         };
         let done = mutate(&self.context, &change, &permit, add).await?;
         self.show(&permit, project, done.state).await
+    }
+
+    async fn list_payments(
+        &self,
+        request: Request<v1::ListPaymentsRequest>,
+    ) -> Reply<v1::ListPaymentsResponse> {
+        let caller = auth::caller(&request)?;
+        let state = self.context.read().await?;
+        let shown = |payment: &account::payment::Payment| v1::Payment {
+            number: payment.number,
+            amount_nanos: payment.credit.amount.0,
+            granted: payment.credit.is_granted,
+            note: payment.credit.note.clone(),
+            currency: state.prices.currency.clone(),
+            recorded_at_ms: payment.recorded_at.0,
+            removed_at_ms: payment.removed_at.map_or(0, |at| at.0),
+        };
+        let recorded = account::payment::of_project(&state, caller.project);
+        let mut payments = Vec::from_iter(recorded.map(shown));
+        payments.reverse();
+        Ok(Response::new(v1::ListPaymentsResponse { payments }))
+    }
+
+    async fn remove_payment(
+        &self,
+        request: Request<v1::RemovePaymentRequest>,
+    ) -> Reply<v1::Budget> {
+        let (permit, change) = mutate::take(request)?;
+        let command = Command::RemovePayment(permit.project, change.number);
+        self.change(&permit, &change, |_| Ok(command.clone())).await
     }
 
     async fn set_suspended(&self, request: Request<v1::SetSuspendedRequest>) -> Reply<v1::Budget> {

@@ -1,5 +1,7 @@
 //! The project service.
 
+mod closure;
+
 use nube_proto::v1;
 use nube_proto::v1::project_service_server::ProjectService;
 use nube_state::command::{CreatePrincipal, CreateProject, OnboardProject, SetProjectIsolation};
@@ -207,6 +209,26 @@ impl ProjectService for Service {
             }))
         };
         changed_project(&mutate(&self.context, &change, &permit, set).await?)
+    }
+
+    async fn get_project_contents(
+        &self,
+        request: Request<v1::GetProjectContentsRequest>,
+    ) -> Reply<v1::ProjectContents> {
+        let caller = auth::caller(&request)?;
+        let state = self.context.read().await?;
+        Ok(Response::new(closure::contents(&state, caller.project)))
+    }
+
+    async fn close_project(
+        &self,
+        request: Request<v1::CloseProjectRequest>,
+    ) -> Reply<v1::Operation> {
+        let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(closure::review);
+        let close = |state: &State| closure::command(state, permit.project, &change);
+        let done = mutate(&self.context, &change, &permit, close).await?;
+        crate::api::cluster::operation::shown(&done, &permit)
     }
 
     async fn delete_project(

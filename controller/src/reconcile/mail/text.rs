@@ -83,6 +83,8 @@ pub async fn write(
         )),
         Topic::CodesReset(id) => writer.codes_reset(*id),
         Topic::ImageWithdrawn(image) => Some(writer.image_withdrawn(image)),
+        Topic::Closed { name, admins } => Some(closed(name, admins)),
+        Topic::Credit(change) => writer.credit(*change),
         Topic::Test(to) => Some(letter(
             to,
             format!("Test message from {}", site.title()),
@@ -104,6 +106,19 @@ fn letter(to: &str, subject: String, body: String) -> Letter {
         to: vec![to.to_owned()],
         subject,
         body,
+        pdf: None,
+    }
+}
+
+fn closed(project: &nube_types::Name, admins: &[String]) -> Letter {
+    Letter {
+        to: admins.to_vec(),
+        subject: format!("{project} is closed"),
+        body: format!(
+            "The project {project} was deleted with its servers, disks and backups, and nothing \
+             more is charged. The accounts of members without another project are closed.\n\n\
+             If it has used anything this month, the last invoice comes by mail after the month's end."
+        ),
         pdf: None,
     }
 }
@@ -140,7 +155,10 @@ impl Writer<'_> {
     fn notice(&self, subject: String, mut body: String, page: &str) -> Letter {
         let mut to = self.admins();
         to.extend(self.billing_address().filter(|_| to.is_empty()));
-        if let Some(url) = self.context.site_url(self.state) {
+        let exists = self
+            .project
+            .is_some_and(|id| self.state.projects.get(&id).is_some());
+        if let Some(url) = self.context.site_url(self.state).filter(|_| exists) {
             body += &format!("\n\n{url}/p/{}{page}", self.name);
         }
         Letter {
@@ -237,6 +255,18 @@ impl Writer<'_> {
         );
         let subject = format!("Your one-time codes for {site} were turned off");
         Some(letter(&self.state.people.get(&id)?.email, subject, body))
+    }
+
+    /// Returns `None` for a project without an address.
+    fn credit(&self, change: Nanos) -> Option<Letter> {
+        let name = &self.name;
+        let amount = self.money(Nanos(change.0.saturating_abs()));
+        let news = match change.0 > 0 {
+            true => format!("{amount} was added to the credit of {name}"),
+            false => format!("{amount} was taken back from the credit of {name}"),
+        };
+        let letter = self.notice(news.clone(), format!("{news}."), "/bill/payment");
+        Some(letter).filter(|letter| !letter.to.is_empty())
     }
 
     fn image_withdrawn(&self, image: &nube_types::Name) -> Letter {

@@ -113,6 +113,8 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
         Topic::Test(to) => format!("test to {to}"),
         Topic::CodesReset(_) => "reset of one-time codes".to_owned(),
         Topic::ImageWithdrawn(image) => format!("deleted image {image}"),
+        Topic::Closed { name, .. } => format!("closure of {name}"),
+        Topic::Credit(_) => "change of credit".to_owned(),
     };
     v1::Mail {
         id: mail.id.to_string(),

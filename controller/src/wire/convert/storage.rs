@@ -192,6 +192,7 @@ fn kind_and_step(work: &Work) -> (v1::OperationKind, ApiStep) {
             v1::OperationKind::Restore,
             job.to.map_or(ApiStep::Checking, |_| ApiStep::Copying),
         ),
+        Work::Closure(_) => (v1::OperationKind::Closure, ApiStep::Deleting),
         Work::Backup(_) => (v1::OperationKind::Backup, ApiStep::Copying),
         Work::Task(task) => (
             match task.kind {
@@ -237,11 +238,19 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
         .or(recovery)
         .unzip();
     let created_backup = operation.as_backup().map(|_| BackupId(operation.id.0));
+    let (resource_id, total_resources) = match operation.work {
+        Work::Closure(closure) => (operation.project.to_string(), closure.resources),
+        _ if operation.is_import() => (String::new(), 0),
+        _ => (operation.subject.to_string(), 0),
+    };
+    let resources_left = nube_state::identity::project::contents::count(state, operation.project);
     v1::Operation {
         id: operation.id.to_string(),
         project_id: operation.project.to_string(),
         kind: kind.into(),
-        resource_id: id_or_empty((!operation.is_import()).then_some(operation.subject)),
+        resource_id,
+        done_resources: total_resources.saturating_sub(resources_left),
+        total_resources,
         resource_name: operation.name.to_string(),
         state: status.into(),
         step: step.into(),

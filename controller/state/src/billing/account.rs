@@ -2,6 +2,7 @@
 //! outlives the project, whose last month is invoiced after it was deleted.
 
 pub mod charge;
+pub mod payment;
 pub mod suspension;
 
 use std::collections::BTreeMap;
@@ -311,7 +312,7 @@ pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> 
     Ok(())
 }
 
-pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal> {
+fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal> {
     // What a deleted project has left can be paid back.
     let is_refund = command.amount.0 < 0 && version::current(state) >= version::ACCOUNTING;
     if !is_refund || state.accounts.get(&command.project).is_none() {

@@ -160,6 +160,12 @@ pub fn admit(state: &State, project: ProjectId) -> Result<(), Refusal> {
 
 /// Refuses while a budget, used-up credit or a suspension is in force that refuses or stops.
 pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    if project::closure::running(state, project).is_some() {
+        return Err(Refusal::SpendingLimit {
+            project: account::project_name(state, project),
+            why: "it is being closed".to_owned(),
+        });
+    }
     if in_force(state, project) < Some(Action::Refuse) {
         return Ok(());
     }

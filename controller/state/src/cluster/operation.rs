@@ -1,5 +1,5 @@
-//! Operations: work that outlives its request. Each has progress and a deadline, and can be
-//! cancelled. `moves`, `task`, `backup::job` and `restore` define the work itself.
+//! Operations: work that outlives its request. Each has progress and a deadline, and most can be
+//! cancelled. `moves`, `task`, `backup::job`, `restore` and `project::closure` define the work.
 
 pub mod moves;
 pub mod task;
@@ -49,6 +49,8 @@ pub enum Work {
     Task(#[n(0)] task::Task),
     #[n(3)]
     Restore(#[n(0)] restore::RestoreJob),
+    #[n(4)]
+    Closure(#[n(0)] crate::identity::project::closure::Closure),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -145,14 +147,14 @@ impl Operation {
     pub fn as_move(&self) -> Option<&Move> {
         match &self.work {
             Work::Move(work) => Some(work),
-            Work::Backup(_) | Work::Task(_) | Work::Restore(_) => None,
+            Work::Backup(_) | Work::Task(_) | Work::Restore(_) | Work::Closure(_) => None,
         }
     }
 
     pub fn as_backup(&self) -> Option<&BackupJob> {
         match &self.work {
             Work::Backup(job) => Some(job),
-            Work::Move(_) | Work::Task(_) | Work::Restore(_) => None,
+            Work::Move(_) | Work::Task(_) | Work::Restore(_) | Work::Closure(_) => None,
         }
     }
 
@@ -273,7 +275,9 @@ pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, pro
     match operation.work {
         Work::Move(_) => moves::abort(state, operation, status, problem),
         Work::Backup(_) => job::abort(state, &operation, status, problem),
-        Work::Task(_) | Work::Restore(_) => end(state, operation, status, problem),
+        Work::Task(_) | Work::Restore(_) | Work::Closure(_) => {
+            end(state, operation, status, problem)
+        }
     }
 }
 
@@ -298,6 +302,10 @@ pub(crate) fn cancel(
         if operation.as_restore().is_some_and(|job| job.to.is_some()) {
             let why = "is getting its restored disks already; wait for the operation";
             return Err(Refusal::conflict(Kind::Instance, &operation.name, why));
+        }
+        if matches!(operation.work, Work::Closure(_)) {
+            let why = "is losing its contents already, which cannot be undone";
+            return Err(Refusal::conflict(Kind::Project, &operation.name, why));
         }
         abort(state, operation, Status::Cancelled, "");
     }
@@ -335,6 +343,8 @@ pub(crate) fn advance(state: &mut State) {
             continue;
         };
         let problem = match &operation.work {
+            // A closure's last step says what is left at its deadline.
+            Work::Closure(_) => None,
             _ if operation.deadline <= state.time => Some("it did not finish in time"),
             Work::Move(work) => moves::obstacle(state, work),
             Work::Backup(_) => job::obstacle(state, operation),

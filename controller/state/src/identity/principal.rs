@@ -111,6 +111,12 @@ impl crate::Resource for Principal {
 }
 
 impl Principal {
+    /// Returns its keys in the index of projects' members.
+    pub(crate) fn memberships(&self) -> impl Iterator<Item = (ProjectId, PrincipalId)> {
+        let projects = self.roles.iter().filter_map(|binding| binding.project);
+        projects.map(|project| (project, self.id))
+    }
+
     /// The role bound to exactly this scope.
     pub fn role_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
         let bound = self.roles.iter().find(|binding| binding.project == project);
@@ -124,6 +130,13 @@ impl Principal {
             _ => self.role_at(project),
         }
     }
+}
+
+/// Returns the principals that have a role of their own in the project, in id order.
+pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Principal> {
+    let keys = (project, PrincipalId(0))..=(project, PrincipalId(u64::MAX));
+    let members = state.derived.project_members.range(keys);
+    members.filter_map(|(_, id)| state.principals.get(id))
 }
 
 pub fn by_name<'a>(state: &'a State, name: &str) -> Option<&'a Principal> {
@@ -181,9 +194,12 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
 
 /// The addresses of the people who administer a project, or the cluster.
 pub fn admin_addresses(state: &State, scope: Option<ProjectId>) -> Vec<String> {
-    let admins = state
-        .principals
-        .iter()
+    let candidates = match scope {
+        Some(project) => Vec::from_iter(of_project(state, project)),
+        None => Vec::from_iter(state.principals.iter()),
+    };
+    let admins = candidates
+        .into_iter()
         .filter(|principal| principal.role_at(scope) == Some(AccessRole::Admin));
     admins
         .filter_map(|admin| state.people.get(&admin.id))
@@ -216,13 +232,19 @@ pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refu
         principal.roles.sort_by_key(|binding| binding.project);
         crate::identity::invitation::close_lapsed(state, principal.id);
     }
+    let membership = command.project.zip(Some(principal.id));
+    let members = &mut state.derived.project_members;
+    crate::storage::volume::mark(members, membership, command.role.is_some());
     principal.revision = state.index;
     state.principals.put(principal);
     Ok(Outcome::Principal(command.principal))
 }
 
 pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refusal> {
-    resource::get::<Principal>(state, &id)?;
+    let principal = resource::get::<Principal>(state, &id)?;
+    for membership in Vec::from_iter(principal.memberships()) {
+        state.derived.project_members.remove(&membership);
+    }
     access_key::forget_principal(state, id);
     state.people.remove(&id);
     state.principals.remove(&id);
@@ -231,15 +253,10 @@ pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refu
 
 /// Removes the role bindings of a deleted project.
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
-    let has_role = |principal: &&Principal| principal.role_at(Some(project)).is_some();
-    let ids: Vec<PrincipalId> = state
-        .principals
-        .iter()
-        .filter(has_role)
-        .map(|principal| principal.id)
-        .collect();
+    let ids = Vec::from_iter(of_project(state, project).map(|principal| principal.id));
     let index = state.index;
     for id in ids {
+        state.derived.project_members.remove(&(project, id));
         state.principals.update(&id, |principal| {
             principal
                 .roles

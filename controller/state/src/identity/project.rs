@@ -2,11 +2,13 @@
 //! counted in the entry that creates or deletes a resource (see `Record::takes`), so it cannot
 //! drift from the records.
 
+pub mod closure;
 pub(crate) mod command;
+pub mod contents;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::PROJECTS_MAX;
-use nube_types::{Mib, Name, ProjectId, TimestampMs};
+use nube_types::{Mib, Name, OperationId, ProjectId, TimestampMs};
 
 use crate::cluster::version;
 use crate::command::{CreateProject, SetProjectIsolation};
@@ -121,6 +123,9 @@ pub struct Project {
     /// The minimum set by cluster admins, which the project's admins cannot lower.
     #[n(7)]
     pub isolation_min_binding: Option<Isolation>,
+    /// The last operation that was started to close it.
+    #[n(8)]
+    pub closure: Option<OperationId>,
 }
 
 impl Project {
@@ -340,6 +345,7 @@ pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outco
         uploads: Vec::new(),
         isolation_min: None,
         isolation_min_binding: None,
+        closure: None,
     };
     put(state, project);
     Ok(Outcome::Project(command.id))
@@ -374,8 +380,8 @@ pub(crate) fn set_isolation(
     Ok(Outcome::Project(command.project))
 }
 
-pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusal> {
-    let project = find(state, id)?.clone();
+/// Refuses the deletion of a project that has to stay, whatever it holds.
+fn check_deletable(state: &State, id: ProjectId) -> Result<(), Refusal> {
     if state
         .cluster
         .is_some_and(|cluster| cluster.default_project == id)
@@ -385,6 +391,12 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
             rule: "the default project stays".to_owned(),
         });
     }
+    Ok(())
+}
+
+pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusal> {
+    let project = find(state, id)?.clone();
+    check_deletable(state, id)?;
     // The images of deleted clones would expire by themselves.
     let spare: Vec<_> = image::of_project(state, id)
         .filter(|image| {
@@ -404,12 +416,13 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         (count > 0).then(|| (table_name.replace('_', " "), count))
     });
     if let Some((what, count)) = first_in_use {
-        return Err(Refusal::NotEmpty {
+        let with_names = contents::refusal(state, id, &project.name);
+        return Err(with_names.unwrap_or(Refusal::NotEmpty {
             kind: Kind::Project,
             name: project.name,
             what,
             count,
-        });
+        }));
     }
     drop(tables);
     spare

@@ -93,6 +93,17 @@ pub enum Topic {
     /// Another project has deleted this image, which the project still uses and now pays for.
     #[n(9)]
     ImageWithdrawn(#[n(0)] Name),
+    /// The project is gone, so the message carries its name and its admins' addresses.
+    #[n(10)]
+    Closed {
+        #[n(0)]
+        name: Name,
+        #[n(1)]
+        admins: Vec<String>,
+    },
+    /// The operator has changed the credit by this amount.
+    #[n(11)]
+    Credit(#[n(0)] Nanos),
 }
 
 /// A limit is about to stop a project's instances.

@@ -94,7 +94,7 @@ impl Operation {
     pub fn as_restore(&self) -> Option<&RestoreJob> {
         match &self.work {
             Work::Restore(job) => Some(job),
-            Work::Move(_) | Work::Backup(_) | Work::Task(_) => None,
+            Work::Move(_) | Work::Backup(_) | Work::Task(_) | Work::Closure(_) => None,
         }
     }
 }

@@ -10,6 +10,7 @@ use nube_types::{ImageId, InstanceId, Mib, Name, ProjectId, SnapshotId, Timestam
 
 use crate::billing::usage;
 use crate::cluster::event::Note;
+use crate::cluster::version;
 use crate::command::RegisterImage;
 use crate::compute::instance::{self, Instance};
 use crate::outcome::{Outcome, Refusal};
@@ -112,7 +113,14 @@ pub(crate) fn restore(
     let image = snapshot.image();
     let instance = instance::living(state, project, snapshot.instance)?.clone();
     let advice = "launch another one from the snapshot's image";
-    instance::rebuild::replace_disk(state, instance, image, advice)
+    let restored = Note::of_instance("instance.restored", state, project, instance.id)
+        .detail(format!("root disk from snapshot {}", snapshot.name));
+    let outcome = instance::rebuild::replace_disk(state, instance, image, advice)?;
+    // The command's own event is about the snapshot, so the instance's history lacks the cause.
+    if version::current(state) >= version::V3 {
+        state.notes.push(restored);
+    }
+    Ok(outcome)
 }
 
 pub(crate) fn delete(

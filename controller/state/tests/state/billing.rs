@@ -7,6 +7,7 @@ pub mod archives;
 mod budgets;
 mod catalog;
 mod clock;
+mod closure;
 mod collection;
 mod credit_notes;
 mod fairness;

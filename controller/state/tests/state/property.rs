@@ -7,6 +7,7 @@
     reason = "the number of cases is asked for"
 )]
 
+mod closure;
 mod groups;
 mod networks;
 mod routes;
@@ -339,6 +340,11 @@ fn quota_and_audit_hold(
         // The user, the role and the key or the first login.
         Command::OnboardProject(_) | Command::LogIn(_) if effective => 3,
         Command::RecordOrder(_) | Command::RefuseLogin(_) if effective => 1,
+        // The last step of a closure deletes the project and its people.
+        Command::Tick(_) => {
+            let count = |state: &State| state.projects.len() + state.principals.len();
+            count(before) - count(after)
+        }
         // From cluster version 3, another seller sends buyers back for approval.
         Command::SetSeller(_) => {
             let actions = written.iter().map(|event| event.action.as_str());
@@ -846,6 +852,7 @@ proptest! {
         prop_assert_eq!(codec::state_hash(&stored), hash);
         prop_assert!(codec::encode_snapshot(&stored) == snapshot, "the store differs");
 
+        closure::deletes_whatever_a_project_holds(state.clone())?;
         deletes_end(state)?;
     }
 }

@@ -322,6 +322,8 @@ pub const INVITATIONS_PER_PROJECT_MAX: usize = 50;
 pub const LOGINS_PER_PERSON_MAX: usize = 32;
 /// Warnings mailed for one project in a day. A tenant can cause them at will.
 pub const NOTICES_PER_DAY_MAX: u32 = 50;
+/// A project's list of payments stays in memory. Older ones remain in the audit log.
+pub const PAYMENTS_PER_PROJECT_MAX: u64 = 200;
 /// One-off charges on one invoice.
 pub const CHARGES_PER_MONTH_MAX: usize = 50;
 /// Each import holds its file on a host's disk, outside any quota.

@@ -34,7 +34,7 @@ BackupService: AcknowledgeBackup m, ListBackupSchedules v, SetBackupSchedule m, 
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
 BillingService: CheckStorage o, VerifyBill v
 BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
-BudgetService: SetCharge a, SetSuspended a
+BudgetService: ListPayments v, RemovePayment a, SetCharge a, SetSuspended a
 ClusterBackupService: DeleteClusterBackupSchedule a, GetClusterBackupSchedule o
 ClusterBackupService: SetClusterBackupSchedule a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
@@ -81,6 +81,7 @@ PrefixListService: CreatePrefixList m, DeletePrefixList m, ListPrefixLists v, Up
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProblemService: ListProblems o
+ProjectService: CloseProject p, GetProjectContents v
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
 RestoreService: PreviewRecovery o, PreviewRestore v, RecoverNode a, RestoreInstance m

@@ -48,6 +48,10 @@ pub fn draw(
             };
             Command::RotateAccessKey(old.id, new, None)
         }
+        18 => {
+            let payment = state.payments.iter().choose(random)?;
+            Command::RemovePayment(payment.credit.project, payment.number)
+        }
         _ => return None,
     })
 }

@@ -64,6 +64,13 @@ pub enum Credit {
         #[arg(long, value_name = "ID")]
         deleted_project: Option<String>,
     },
+    /// List what was added to the project's credit or taken back, newest first.
+    Payments,
+    /// Reverse a payment that was entered by mistake. Requires the cluster admin role.
+    Undo {
+        /// Its number in `credit payments`.
+        number: u64,
+    },
     /// List the credit of all projects, including deleted ones. Requires a cluster role.
     #[command(visible_alias = "ls")]
     List,
@@ -83,7 +90,7 @@ pub struct Amount {
     /// A gift, which reduces invoices before VAT. Otherwise it is a payment, including VAT.
     #[arg(long)]
     pub granted: bool,
-    /// For the audit log, such as a payment reference.
+    /// Such as a payment reference. The project's members see it.
     #[arg(long, value_name = "TEXT")]
     pub note: Option<String>,
 }

@@ -59,18 +59,31 @@ pub enum Project {
         #[arg(long, requires = "min")]
         binding: bool,
     },
-    /// Delete a project. Fails unless it is empty.
-    ///
-    /// Its usage records and bill are kept. You must confirm by typing the name. Requires the
-    /// cluster admin role.
     #[command(visible_alias = "rm")]
-    Delete {
-        /// Name or id.
-        #[arg(add = complete::names("project"))]
-        name: String,
-        #[command(flatten)]
-        confirm: crate::args::Confirm,
-    },
+    Delete(Delete),
+}
+
+/// Delete a project. Without --with-contents it must be empty, and the error lists what is left.
+///
+/// Its usage records and invoices are kept. You must confirm by typing the name. Requires the
+/// cluster admin role or, with --with-contents, the project admin role.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: cloudctl project delete acme --with-contents")]
+pub struct Delete {
+    /// Name or id.
+    #[arg(add = complete::names("project"))]
+    pub name: String,
+    /// Also delete its instances, disks, backups and everything else in it, and the accounts that
+    /// have no other role.
+    #[arg(long)]
+    pub with_contents: bool,
+    /// Delete this instance in spite of its delete protection; repeat for several.
+    #[arg(long, value_name = "INSTANCE", requires = "with_contents")]
+    pub protected: Vec<String>,
+    #[command(flatten)]
+    pub confirm: crate::args::Confirm,
+    #[command(flatten)]
+    pub wait: crate::commands::cluster::operation::Wait,
 }
 
 /// Create a project, its first user and a credentials file for that user.

@@ -14,9 +14,10 @@ use nube_proto::v1::{ListInstancesRequest, ListPrincipalsRequest};
 use nube_types::Nanos;
 
 use super::bill::cost;
-use super::{party, sales};
+use super::{party, payment, sales};
 use crate::action::Done;
 use crate::pages::cluster::controller::require_operator;
+use crate::pages::identity::leaving;
 use crate::pages::identity::project;
 use crate::pages::identity::project_member;
 use crate::route::Route;
@@ -33,6 +34,7 @@ const CUSTOMER: &str = "/customer";
 #[derive(Clone, Copy)]
 enum Change {
     Credit,
+    TakeBack,
     Charge,
     Prepaid(bool),
     Suspended(bool),
@@ -42,6 +44,7 @@ enum Change {
 pub fn routes() -> Vec<Route> {
     let changes = [
         ("/customer/credit", Change::Credit),
+        ("/customer/take-back", Change::TakeBack),
         ("/customer/charge", Change::Charge),
         ("/customer/prepaid", Change::Prepaid(true)),
         ("/customer/postpaid", Change::Prepaid(false)),
@@ -121,6 +124,7 @@ async fn show(visit: Visit) -> Result<Page> {
         |(label, verb)| visit.button(Role::ClusterAdmin, label, format!("{CUSTOMER}/{verb}"));
     let mut funds = Card::new("Money")
         .button(button(("Add credit", "credit")))
+        .button(button(("Take credit back", "take-back")))
         .button(button(("Add a charge", "charge")))
         .button(button(if account.prepaid {
             ("End prepayment", "postpaid")
@@ -140,7 +144,9 @@ async fn show(visit: Visit) -> Result<Page> {
         } else {
             ("Resume", "resume")
         }))
+        .button(leaving::button(&visit, "Remove the customer"))
         .card(funds)
+        .card(payment::card(&visit).await?)
         .card(
             Card::new("Billing details")
                 .half()
@@ -237,6 +243,20 @@ fn amount_field() -> Field {
         .argument()
 }
 
+/// Repeats the amount with its cents, so that 2000 is not taken for 20.00.
+fn with_credit_fields(visit: &Visit, mut form: Form) -> Form {
+    if let Ok(nanos) = parse_positive_amount(&visit.get("amount_nanos")) {
+        form = form.preview(Part::Tiles(vec![Tile::new("Amount", money(nanos, 2))]));
+    }
+    form.field(amount_field())
+        .field(Field::checkbox("granted", "It is a gift, not a payment").flag("--granted"))
+        .field(
+            Field::text("note", "Note")
+                .help("The customer sees it.")
+                .flag("--note"),
+        )
+}
+
 fn reason_field() -> Field {
     Field::text("reason", "Reason")
         .required()
@@ -255,10 +275,15 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     Ok(match change {
         Change::Credit => {
             let summary = "A payment includes VAT. Future invoices use the credit.";
-            form("Add credit", Command::new("credit add"), summary)
-                .field(amount_field())
-                .field(Field::checkbox("granted", "It is a gift, not a payment").flag("--granted"))
-                .field(Field::text("note", "Note").flag("--note"))
+            with_credit_fields(
+                &visit,
+                form("Add credit", Command::new("credit add"), summary),
+            )
+        }
+        Change::TakeBack => {
+            let summary = "This lowers the unused credit, as after a refund.";
+            let command = Command::new("credit remove");
+            with_credit_fields(&visit, form("Take credit back", command, summary))
         }
         Change::Charge => {
             let summary = "It appears on this month's invoice, plus VAT. The same description \
@@ -320,19 +345,23 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
     let required = || Error::invalid("amount_nanos", "An amount is required.");
     let mut notice = "Saved.".to_owned();
     match change {
-        Change::Credit => {
+        Change::Credit | Change::TakeBack => {
+            let (sign, verb) = match change {
+                Change::Credit => (1, "Added"),
+                _ => (-1, "Took back"),
+            };
             let amount_nanos = visit
                 .parse("amount_nanos", parse_positive_amount)?
                 .ok_or_else(required)?;
             let request = AddCreditRequest {
                 request_id,
-                amount_nanos,
+                amount_nanos: sign * amount_nanos,
                 granted: visit.is_checked("granted"),
                 note: visit.get("note"),
                 ..Default::default()
             };
             let currency = client.call("add credit", request).await?.currency;
-            notice = format!("Added {} {currency}.", money(amount_nanos, 2));
+            notice = format!("{verb} {} {currency}.", money(amount_nanos, 2));
         }
         Change::Charge => {
             let Nanos(amount_nanos) = visit

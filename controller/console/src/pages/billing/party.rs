@@ -121,6 +121,7 @@ async fn show(visit: Visit) -> Result<Page> {
         )
         .card(billing)
         .card(Card::new("Unpaid invoices").with(table))
+        .card(super::payment::card(&visit).await?)
         .command(Command::new("invoice buyer"))
         .watch(&["event"]))
 }

@@ -75,6 +75,7 @@ async fn show(visit: Visit) -> Result<Page> {
             Card::new("Your projects")
                 .with(projects.or(Part::text("Your role is in the cluster."))),
         )
+        .card(super::leaving::card(&visit))
         .command(Command::new("whoami")))
 }
 

@@ -99,7 +99,9 @@ async fn list(visit: Visit) -> Result<Page> {
     let table = Table::with_actions("Invitations", &invitations, |invitation| {
         [button("Cancel", &invitation.id, "cancel")]
     });
-    Ok(page.card(Card::new("Open invitations").with(table.or(Part::text("There are none.")))))
+    Ok(page
+        .card(Card::new("Open invitations").with(table.or(Part::text("There are none."))))
+        .card(super::leaving::card(&visit)))
 }
 
 pub fn email_field() -> Field {

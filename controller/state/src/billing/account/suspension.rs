@@ -47,6 +47,7 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         | ChangeTemplate(_, _, launch_template::Change::Delete) => true,
 
         CancelInvitation(..)
+        | CloseProject(..)
         | CancelOperation(..)
         | ChangePerson(..)
         | EndSession(..)

@@ -29,6 +29,16 @@ pub fn copied(operation: &Operation) -> String {
     format!("{} of {}", amount_mib(done_mib), amount_mib(total_mib))
 }
 
+/// Returns how much a running closure has deleted, such as `3 of 8 resources`.
+fn deleted(operation: &Operation) -> String {
+    match operation.total_resources {
+        total if total > 0 && is_running(operation) => {
+            format!("{} of {total} resources", operation.done_resources)
+        }
+        _ => String::new(),
+    }
+}
+
 pub fn hosts(operation: &Operation) -> String {
     match (
         operation.source_node_name.as_str(),
@@ -42,7 +52,12 @@ pub fn hosts(operation: &Operation) -> String {
 
 /// Returns the progress in one line, such as `copying, 64 MiB of 256 MiB, node-1 to node-2`.
 pub fn summary(operation: &Operation) -> String {
-    let mut parts = vec![stage(operation), copied(operation), hosts(operation)];
+    let mut parts = vec![
+        stage(operation),
+        copied(operation),
+        deleted(operation),
+        hosts(operation),
+    ];
     parts.retain(|part| !part.is_empty());
     parts.join(", ")
 }
@@ -91,6 +106,7 @@ impl View for Operation {
             .with("state", stage(self))
             .with("problem", &self.problem)
             .with("copied", copied(self))
+            .with("deleted", deleted(self))
             .with("hosts", hosts(self))
             .with("backup", &self.backup_id)
             .with("created", time(self.created_at_ms))

@@ -87,3 +87,23 @@ impl View for Usage {
             .with(">LEFT", Value::new(limited(left), tone))
     }
 }
+
+/// Returns a line such as `2 volumes: data, logs`.
+pub fn holding(holding: &nube_proto::v1::Holding) -> String {
+    let kind = holding
+        .kind
+        .replace('_', " ")
+        .replace("ssh", "SSH")
+        .replace("nat ", "NAT ");
+    let count = holding.count;
+    let ending = match count {
+        1 => "",
+        _ if kind.ends_with('s') => "es",
+        _ => "s",
+    };
+    let names = holding.names.join(", ");
+    match count.saturating_sub(holding.names.len() as u64) {
+        0 => format!("{count} {kind}{ending}: {names}"),
+        unnamed => format!("{count} {kind}{ending}: {names} and {unnamed} more"),
+    }
+}

@@ -510,9 +510,11 @@ const NOT_STORED: [&str; 4] = [
 ];
 /// No access key can call it, so `people` repeats it instead.
 const NEEDS_LOGIN: &str = "LoginService/ApproveTerminal";
-/// This cluster cannot remove its only member, has no invoice, no unknown disk and no second host.
-/// These calls fail for the admin too, so they show only that weaker keys are refused before any lookup.
-const IMPOSSIBLE: [&str; 6] = [
+/// This cluster cannot remove its only member or close its default project, and has no invoice, no
+/// unknown disk and no second host. These calls fail for the admin too, so they show only that
+/// weaker keys are refused before any lookup.
+const IMPOSSIBLE: [&str; 7] = [
+    "ProjectService/CloseProject",
     "ClusterService/AdoptDisk",
     "ClusterService/DiscardDisk",
     "ClusterService/RemoveMember",

@@ -276,6 +276,25 @@ impl Tour<'_> {
         self.submit(&[])?;
         self.browser().wait_for("#notice", "is paid")
     }
+
+    fn owner_corrects_a_payment(&mut self) -> Result<()> {
+        self.browser().open("/p/acme/customer/credit")?;
+        self.submit(&[("amount_nanos", "2000")])?;
+        self.mailbox.wait(CUSTOMER, "was added to the credit")?;
+        self.follow(&["/payments/1/remove"])?;
+        self.submit(&[])?;
+        self.browser().wait_for("table .badge", "removed")?;
+        self.mailbox.wait(CUSTOMER, "was taken back").map(drop)
+    }
+
+    fn owner_removes_the_customer(&mut self) -> Result<()> {
+        self.follow(&["/close"])?;
+        self.submit(&[("name", "acme")])?;
+        self.browser().wait_for(".badge", "succeeded")?;
+        self.mailbox.wait(CUSTOMER, "acme is closed")?;
+        self.follow(&["/customers", "/invoices"])?;
+        self.browser().wait_for("table", "acme")
+    }
 }
 
 #[test]
@@ -294,5 +313,7 @@ fn the_owner_and_a_customer_need_only_a_browser() -> Result<()> {
     tour.customer_launches_and_is_warned()?;
     tour.customer_invites_a_colleague()?;
     tour.the_invoice_arrives_and_is_paid()?;
+    tour.owner_corrects_a_payment()?;
+    tour.owner_removes_the_customer()?;
     tour.inspection.end()
 }

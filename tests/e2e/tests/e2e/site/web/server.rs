@@ -1,11 +1,13 @@
-//! A customer without a shell or an SSH key runs a web server, loses its files and restores them.
+//! A customer without a shell or an SSH key runs a web server, loses its files, restores them,
+//! and closes the account.
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::browser::Browser;
-use nube_e2e::web::{Login, listener};
+use nube_e2e::web::listener;
+use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl, Size};
 
-use super::log_in;
+use super::{ctl, wait_until_live};
 
 const HOME_PAGE: &str = "Fresh bread";
 /// The line in `inittab` starts the web server at every boot.
@@ -19,6 +21,32 @@ struct Customer<'a> {
 }
 
 impl Customer<'_> {
+    /// Runs a command as the operator, in the customer's project.
+    fn ctl(&self, line: &str) -> Result<String> {
+        ctl(self.cloud, &format!("--project bakery {line}"))
+    }
+
+    fn close_account(&self) -> Result<()> {
+        let browser = &self.browser;
+        self.ctl("update my-shop --protect")?;
+        browser.open("/account")?;
+        self.follow("/close")?;
+        browser.wait_for("table", "my-shop")?;
+        browser.fill("name", "bakery")?;
+        browser.click("#submit")?;
+        browser.wait_for("#problem", "has delete protection")?;
+        browser.click("[name=protected_instances]")?;
+        browser.click("#submit")?;
+        browser.wait_for("h1", "bakery is being closed")?;
+        self.cloud.until("the project is gone", || {
+            ensure!(!ctl(self.cloud, "project list")?.contains("bakery"));
+            Ok(())
+        })?;
+        ensure!(!ctl(self.cloud, "principal list")?.contains("ada"));
+        browser.open("/")?;
+        browser.wait_until("document.querySelector('[name=_password]')")
+    }
+
     fn follow(&self, path_end: &str) -> Result<()> {
         self.browser.click(&format!("main a[href$='{path_end}']"))
     }
@@ -40,7 +68,7 @@ impl Customer<'_> {
         browser.fill("name", "My Shop")?;
         browser.click("#submit")?;
         browser.wait_for(".field:has([name=name]) + #problem", "Try my-shop")?;
-        let groups = self.cloud.ctl(&["security-group", "list"])?;
+        let groups = self.ctl("security-group list")?;
         ensure!(
             !groups.contains("open-80"),
             "the refused launch has left its group"
@@ -108,14 +136,12 @@ impl Customer<'_> {
         self.browser.wait_for(".heading .badge", "running")?;
         // The copy boots from a volume. The form must start with the schedule that it changes.
         let schedule = "backup schedule copy --all-disks --every 6h --keep 30 --keep-weekly 12";
-        self.cloud.ctl(&Vec::from_iter(schedule.split(' ')))?;
+        self.ctl(schedule)?;
         self.follow("/backups")?;
         self.browser.click("a[href*='/schedules/set']")?;
         self.browser
             .wait_for(".command", "--every 6h --keep 30 --keep-weekly 12")?;
-        let page = self
-            .cloud
-            .ctl(&["exec", "copy", "--", "cat", "/srv/www/index.html"])?;
+        let page = self.ctl("exec copy -- cat /srv/www/index.html")?;
         assert_eq!(page.trim(), HOME_PAGE);
         Ok(())
     }
@@ -129,12 +155,13 @@ impl Customer<'_> {
         browser.click("table a[href*='/open?']")?;
         self.submit("lets this traffic in")?;
         browser.wait_until("!document.querySelector('table .badge.bad')")?;
-        let group = self
-            .cloud
-            .ctl(&["security-group", "show", "open-22-80", "-o", "json"])?;
+        let group = self.ctl("security-group show open-22-80 -o json")?;
         ensure!(!group.contains("EGRESS"), "{group}");
         // The API orders the groups by their random ids.
-        let groups = self.cloud.json(&["show", "my-shop"])?["security_groups"].take();
+        let groups = self
+            .cloud
+            .json(&["show", "my-shop", "--project", "bakery"])?["security_groups"]
+            .take();
         let mut groups: Vec<String> = serde_json::from_value(groups)?;
         groups.sort();
         assert_eq!(groups, ["default", "open-22-80"]);
@@ -155,8 +182,14 @@ fn with_customer(width: u32, more: impl FnOnce(&Customer<'_>) -> Result<()>) -> 
     cloud.import("micro-container")?;
     let browser = Browser::start(cloud, &listener(cloud, 1))?;
     browser.emulate("light", width)?;
-    browser.open("/")?;
-    log_in(&browser, &Login::create(cloud, "ada", "member", &[])?)?;
+    ctl(cloud, "image publish micro-container")?;
+    let invitation = cloud.json(&["invite", "ada@example.com", "--new-project", "bakery"])?;
+    let link = text(&invitation, "url")?;
+    let (_, query) = link.split_once('?').context("a token")?;
+    browser.open(&format!("/login/link?{query}"))?;
+    browser.fill("_password", "seven herons cross the weir")?;
+    browser.click("form .primary")?;
+    wait_until_live(&browser)?;
 
     let customer = Customer { cloud, browser };
     let link = customer.launch()?;
@@ -167,6 +200,7 @@ fn with_customer(width: u32, more: impl FnOnce(&Customer<'_>) -> Result<()>) -> 
     customer.restore()?;
     customer.site_shows(&link, HOME_PAGE)?;
     more(&customer)?;
+    customer.close_account()?;
     cloud.verify_bill()
 }
 
