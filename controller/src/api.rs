@@ -49,6 +49,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         label: label_service_server::LabelServiceServer,
         compute::metrics: metrics_service_server::MetricsServiceServer,
         identity::project: project_service_server::ProjectServiceServer,
+        identity::child: child_service_server::ChildServiceServer,
         network::network: network_service_server::NetworkServiceServer,
         network::subnet: subnet_service_server::SubnetServiceServer,
         network::route: route_service_server::RouteServiceServer,

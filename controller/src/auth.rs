@@ -17,7 +17,7 @@ pub mod token;
 pub mod totp;
 
 use nube_state::identity::session::Session;
-use nube_state::identity::{access_key, project};
+use nube_state::identity::{access_key, child, project};
 use nube_state::{AccessRole, Kind, PrincipalKind, Project, State};
 use nube_types::{AccessKeyId, Name, PrincipalId, ProjectId};
 use sha2::{Digest, Sha256};
@@ -115,6 +115,21 @@ impl Caller {
             return Err(status::forbidden(text));
         }
         Ok((!all_projects).then_some(self.project))
+    }
+
+    /// Whether its credentials have the admin role in a project, which need not be the call's.
+    pub fn administers(&self, state: &State, project: ProjectId) -> bool {
+        let role = match self.access_key {
+            Some(id) => state
+                .access_keys
+                .get(&id)
+                .filter(|key| key.project == Some(project))
+                .and_then(|key| access_key::permissions(state, key)),
+            None => self
+                .principal
+                .and_then(|id| state.principals.get(&id)?.role_at(Some(project))),
+        };
+        self.is_cluster_admin() || role == Some(AccessRole::Admin)
     }
 
     pub fn is_cluster_admin(&self) -> bool {
@@ -311,7 +326,8 @@ fn key_holder(
 }
 
 /// Returns the call's project: the key's if it has one, else the requested or the default one. To
-/// a key of one project, every other project looks as if it did not exist.
+/// a key of one project, every other project looks as if it did not exist, except that an admin's
+/// key reaches the project's children.
 fn choose_project<'a>(
     state: &'a State,
     caller: &Caller,
@@ -324,6 +340,12 @@ fn choose_project<'a>(
         Some(text) => Some(find_project(state, text).ok_or_else(absent)?),
     };
     match (key_project, named) {
+        (Some(bound), Some(named))
+            if caller.project_role == Some(AccessRole::Admin)
+                && child::parent_of(state, named.id) == Some(bound) =>
+        {
+            Ok(named)
+        }
         (Some(bound), Some(named)) if named.id != bound => Err(absent()),
         (Some(bound), _) => state.projects.get(&bound).ok_or_else(absent),
         (None, Some(named)) => Ok(named),

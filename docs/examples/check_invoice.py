@@ -5,6 +5,7 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from copy import deepcopy
 from datetime import datetime, timedelta
 from fractions import Fraction
 from itertools import zip_longest
@@ -111,6 +112,23 @@ def exact_lines(export: Json) -> Iterator[Json]:
             yield line("DISCOUNT", -discount, basis_points=points)
 
 
+def child_lines(export: Json) -> Iterator[Json]:
+    """Yield a line for each child project, which is rated alone and has no free units."""
+    prices = deepcopy(export["prices"])
+    for version in prices:
+        for price in version["prices"]:
+            price["free_units"] = 0
+    children: dict[str, Json] = {}
+    for page in export.get("children", []):
+        blank = {**export, **page, "prices": prices, "intervals": [], "traffic": []}
+        child = children.setdefault(page["project_id"], blank)
+        child["intervals"] += page["intervals"]
+        child["traffic"] += page["traffic"]
+    for project, child in sorted(children.items()):
+        used = sum(row["exact_nanos"] for row in exact_lines(child))
+        yield line("CHILD", used - max(0, int(child["waived_nanos"])), project)
+
+
 def differences(export: Json) -> Iterator[str]:
     invoice = export["invoice"]
     minor = {0: 10**9, 2: 10**7}[invoice["decimals"]]
@@ -120,6 +138,7 @@ def differences(export: Json) -> Iterator[str]:
         lines.append(line("SPENDING_LIMIT", int(limit["exact_nanos"])))
         if int(limit["exact_nanos"]) >= 0:
             yield "the spending limit line is not negative"
+    lines.extend(child_lines(export))
     for row in invoice["lines"]:
         # The operator states these, so the usage cannot prove them.
         if row["kind"] == KIND + "CHARGE":
@@ -127,7 +146,7 @@ def differences(export: Json) -> Iterator[str]:
     net = exact = 0
     for row in lines:
         exact += row["exact_nanos"]
-        if row["kind"] in (KIND + "USAGE", KIND + "CHARGE"):
+        if row["kind"] in (KIND + "USAGE", KIND + "CHARGE", KIND + "CHILD"):
             row["amount_nanos"] = half_up(row["exact_nanos"], minor)
         else:
             row["amount_nanos"] = min(0, max(0, half_up(exact, minor)) - net)

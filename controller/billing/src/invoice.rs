@@ -175,8 +175,16 @@ impl Document {
     /// The items that follow from the ledger.
     pub fn usage(&self) -> Vec<Item> {
         let mut items = self.items();
-        items.retain(|item| !matches!(item.charge, Charge::OneOff(_)));
+        items.retain(|item| !matches!(item.charge, Charge::OneOff(_) | Charge::Child { .. }));
         items
+    }
+
+    /// Returns each child project on the document, with its exact amount.
+    pub fn children(&self) -> impl Iterator<Item = (ProjectId, Nanos)> {
+        self.lines.iter().filter_map(|line| match line.item.charge {
+            Charge::Child { project, .. } => Some((project, line.item.exact)),
+            _ => None,
+        })
     }
 
     /// Returns the credit that this document uses. Granted credit is always its last line.

@@ -42,6 +42,14 @@ pub enum Charge {
     /// With its description. It is on the invoice, and not part of a month's usage.
     #[n(6)]
     OneOff(#[n(0)] String),
+    /// The net usage of a child project, on its parent's invoice.
+    #[n(7)]
+    Child {
+        #[n(0)]
+        project: ProjectId,
+        #[n(1)]
+        name: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -163,6 +171,7 @@ pub struct Meter<'a> {
     windows: Windows<'a>,
     resources: Vec<Resource<'a>>,
     subject: Option<Subject>,
+    has_free_units: bool,
 }
 
 impl<'a> Meter<'a> {
@@ -179,6 +188,14 @@ impl<'a> Meter<'a> {
             windows: Windows::for_month(book, month),
             resources: Vec::new(),
             subject: None,
+            has_free_units: true,
+        }
+    }
+
+    pub fn without_free_units(self) -> Self {
+        Self {
+            has_free_units: false,
+            ..self
         }
     }
 
@@ -314,7 +331,10 @@ impl<'a> Meter<'a> {
             let base = discount_bases
                 .entry(version.discount(self.project))
                 .or_default();
-            let terms: &Terms = version.terms(resource.name);
+            let mut terms: Terms = version.terms(resource.name).clone();
+            if !self.has_free_units {
+                terms.free = 0;
+            }
             for (price, quantity) in terms.split(*price, unit, earlier_quantity, sum.quantity) {
                 let total = by_price.entry(price).or_default();
                 *total = total.saturating_add(quantity);

@@ -1,6 +1,7 @@
 //! The API's handlers for projects, principals, people and their keys.
 
 pub mod access_key;
+pub(crate) mod child;
 pub(crate) mod login;
 pub(crate) mod person;
 pub mod principal;

@@ -136,7 +136,9 @@ pub fn project_of<'a>(
     reference: &str,
 ) -> Result<&'a Project, Status> {
     let project = project(state, reference)?;
-    if !caller.sees_all_projects() && project.id != caller.project {
+    let is_own_child = caller.project_role == Some(nube_state::AccessRole::Admin)
+        && nube_state::identity::child::parent_of(state, project.id) == Some(caller.project);
+    if !caller.sees_all_projects() && project.id != caller.project && !is_own_child {
         return Err(not_found(Kind::Project, reference));
     }
     Ok(project)

@@ -1,14 +1,15 @@
 //! The roles of a person's login. Unlike an access key, it has all of them.
 
+use nube_state::identity::child;
 use nube_state::{AccessRole, Principal, State};
 use nube_types::{PrincipalId, ProjectId};
 
 use super::{Caller, Denied, LOGIN_ENDED, Rule, find_project};
 
 /// Returns the principal's role in a project. Without one, any cluster role makes it a viewer.
-fn role_in(principal: &Principal, project: ProjectId) -> Option<AccessRole> {
+fn role_in(state: &State, principal: &Principal, project: ProjectId) -> Option<AccessRole> {
     principal
-        .permissions_at(Some(project))
+        .permissions_at(state, Some(project))
         .or(principal.role_at(None).map(|_| AccessRole::Viewer))
 }
 
@@ -20,12 +21,14 @@ pub fn default_project(state: &State, id: PrincipalId) -> Option<ProjectId> {
         .get(&id)?
         .home
         .filter(|project| principal.role_at(Some(*project)).is_some());
-    let first = principal.roles.iter().find_map(|binding| binding.project);
+    // Any parent can give a person a seat, which must not displace the person's own project.
+    let projects = || principal.roles.iter().filter_map(|binding| binding.project);
+    let first = projects().find(|project| child::parent_of(state, *project).is_none());
     let cluster_default = principal
         .role_at(None)
         .and(state.cluster)
         .map(|cluster| cluster.default_project);
-    home.or(first).or(cluster_default)
+    home.or(first).or(cluster_default).or(projects().next())
 }
 
 /// Verifies a login, and fills in `caller` with its person, project and roles.
@@ -51,7 +54,7 @@ pub(super) fn identify(
         None => default,
         Some(text) => {
             let accessible = find_project(state, text)
-                .filter(|project| role_in(principal, project.id).is_some());
+                .filter(|project| role_in(state, principal, project.id).is_some());
             accessible
                 .ok_or_else(|| Denied::NoProject(text.to_owned()))?
                 .id
@@ -61,7 +64,7 @@ pub(super) fn identify(
     caller.principal = Some(id);
     caller.login = Some(login);
     caller.cell_role = principal.role_at(None);
-    caller.project_role = role_in(principal, caller.project);
+    caller.project_role = role_in(state, principal, caller.project);
     // Handlers let a caller with a cluster role act in any project with its role in this one. So a
     // call that needs more than a viewer drops the cluster role, unless that role is admin.
     if !caller.is_cluster_admin()
@@ -85,5 +88,5 @@ pub(super) fn still_holds(state: &State, id: PrincipalId, caller: &Caller) -> bo
             .login
             .is_none_or(|login| person.login(state, login).is_some())
         && principal.role_at(None) >= caller.cell_role
-        && role_in(principal, caller.project) >= caller.project_role
+        && role_in(state, principal, caller.project) >= caller.project_role
 }

@@ -94,6 +94,10 @@ fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) 
             });
             ("budget.threshold", data)
         }
+        Notice::ChildLimit { month, limit } => {
+            let data = json!({ "month": month.to_string(), "limit": limit.text(2) });
+            ("child.limit", data)
+        }
         Notice::Invoice(number) => {
             let mut data = json!({ "number": number.to_string() });
             if let Some(document) = state

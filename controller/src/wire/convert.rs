@@ -1,6 +1,7 @@
 //! Converts state records to API messages. Every field is set here unless it is input only.
 
 pub mod billing;
+pub mod child;
 pub mod cluster;
 mod image;
 mod instance;
@@ -90,7 +91,10 @@ pub fn kind_of_type(size: &state::InstanceType) -> v1::InstanceKind {
 /// The project's prices now.
 pub fn quote(state: &State, project: ProjectId) -> Quote<'_> {
     let version = state.prices.version_at(state.time);
-    Quote { version, project }
+    Quote {
+        version,
+        project: state::identity::child::payer(state, project),
+    }
 }
 
 /// An hour of an instance.
@@ -239,29 +243,16 @@ fn quota(quota: &state::Quota) -> v1::Quota {
 }
 
 pub fn project(state: &State, project: &state::Project) -> v1::Project {
-    let used = state.project_use(project.id);
-    let keys = state::identity::ssh_key::of_project(state, project.id).count();
-    let images = state::storage::image::of_project(state, project.id).count();
-    let addresses = state::network::address::of_project(state, project.id).count();
+    let as_child = state::identity::child::get(state, project.id);
     v1::Project {
+        parent_name: child::parent_name(state, project.id),
+        limits: as_child.map(|record| child::limits(&record.limits)),
+        child_state: as_child.map_or(0, |record| child::child_state(state, record).into()),
+        allowance: child::allowance(state, project.id),
         id: project.id.to_string(),
         name: project.name.to_string(),
         quota: Some(quota(&project.quota)),
-        used: Some(v1::Quota {
-            instances: used.instances,
-            vcpus: used.vcpus,
-            memory_mib: used.memory_mib,
-            disk_mib: used.disk_mib,
-            ssh_keys: keys as u64,
-            images: images as u64,
-            addresses: addresses as u64,
-            exposed_ports: state::network::exposed_port::owned_by(
-                state,
-                (Kind::Project, project.id.0),
-            )
-            .count() as u64,
-            image_mib: state::storage::upload::bytes(state, project).div_ceil(1024 * 1024),
-        }),
+        used: Some(quota(&state::identity::project::used(state, project))),
         created_at_ms: project.created_at.0,
         revision: project.revision,
         labels: labels(state, Kind::Project, project.id.0),
@@ -342,7 +333,7 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
 }
 
 /// Converts an event. Tenants do not see which host or controller acted, or an operator's address.
-pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
+pub fn event(state: &State, event: &state::Event, sees_hosts: bool) -> v1::Event {
     let kind = event.actor.split('/').next().unwrap_or_default();
     let shows_actor = sees_hosts || matches!(kind, "user" | "service");
     let (actor, source) = if shows_actor {
@@ -359,6 +350,11 @@ pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
         Some(reason) if !sees_hosts => reason.without_hosts(),
         _ => event.detail.clone(),
     };
+    let email = |name: Option<&str>| {
+        let principal = state::identity::principal::by_name(state, name?)?;
+        visible_email(state, principal, event.project, sees_hosts)
+    };
+    let principal_name = (event.kind == Kind::Principal).then_some(event.name.as_str());
     v1::Event {
         id: format!("{}.{}", event.index, event.ordinal),
         revision: event.index,
@@ -373,7 +369,21 @@ pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
         resource_name: event.name.clone(),
         detail,
         reason_code: reason.map(reason::code).unwrap_or_default().into(),
+        actor_email: id_or_empty(email(event.actor.strip_prefix("user/"))),
+        resource_email: id_or_empty(email(principal_name)),
     }
+}
+
+/// Returns a person's e-mail address. A tenant sees only those of the project's members.
+pub fn visible_email<'a>(
+    state: &'a State,
+    principal: &state::Principal,
+    project: Option<ProjectId>,
+    is_operator: bool,
+) -> Option<&'a str> {
+    let person = state.people.get(&principal.id)?;
+    let is_member = project.is_some() && principal.role_at(project).is_some();
+    (is_operator || is_member).then_some(person.email.as_str())
 }
 
 /// Converts a record for a watch stream.
@@ -388,7 +398,7 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::Project(record) => Object::Project(project(view, record)),
         Watched::Principal(record) => Object::Principal(principal(view, record, None)),
         Watched::AccessKey(record) => Object::AccessKey(access_key(view, record)),
-        Watched::Event(record) => Object::Event(event(record, sees_hosts)),
+        Watched::Event(record) => Object::Event(event(view, record, sees_hosts)),
         Watched::Network(record) => Object::Network(network(view, record)),
         Watched::Subnet(record) => Object::Subnet(subnet_record(view, record)),
         Watched::SecurityGroup(record) => Object::SecurityGroup(security_group(view, record)),

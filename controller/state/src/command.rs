@@ -73,7 +73,7 @@ pub use crate::identity::project::closure::CloseProject;
 pub use crate::identity::project::command::{CreateProject, SetProjectIsolation};
 use crate::identity::session::{self, Session};
 pub use crate::identity::ssh_key::ImportSshKey;
-use crate::identity::{access_key, onboarding, principal, project, ssh_key};
+use crate::identity::{access_key, child, onboarding, principal, project, ssh_key};
 pub use crate::label::SetLabels;
 pub use crate::label::along::Labeled;
 pub use crate::network::address::command::{AllocateAddress, AssociateAddress};
@@ -485,4 +485,16 @@ commands! {
         => project::closure::close, After project::closure::note;
     180 since 3 RemovePayment { 0 project: ProjectId, 1 number: u64 }
         => account::payment::remove, After account::payment::note_remove;
+    181 since 3 AllowChildren { 0 project: ProjectId, 1 children_max: u32, 2 invitations_max: u32 }
+        => child::parent::allow, After child::parent::note_allow;
+    182 since 3 CreateChild(c: Box<child::CreateChild>) => child::create, After child::note_create;
+    183 since 3 UpdateChild(c: Box<child::UpdateChild>) => child::update, After child::note_update;
+    184 since 3 SetSeatPeople { 0 project: ProjectId, 1 people: Vec<child::seat::Attendee> }
+        => child::seat::set_people, After child::seat::note;
+    /// Warns of a child's end, stops it or deletes it, whichever is due.
+    185 since 3 AdvanceChild { 0 project: ProjectId } => child::end::advance;
+    186 since 3 SetSleepAtLimit { 0 project: ProjectId, 1 sleeps: bool }
+        => account::set_sleep_at_limit, After account::note_sleep_at_limit;
+    /// Releases or stops an instance that a hard limit holds asleep, if that is due.
+    187 since 3 ReviewHold { 0 id: InstanceId } => instance::sleep::hold::review;
 }

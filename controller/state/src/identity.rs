@@ -3,6 +3,7 @@
 //! # Terms
 //!
 //! - A *project* owns and pays for resources. Its *quota* limits how many may exist at once.
+//! - A *child* is a project that gets its quota, limits and admins from its *parent* (`child`).
 //! - A *principal* is a user or a service account (`principal`).
 //! - A *scope* is one project or the whole cluster. The code writes the cluster as `None`.
 //! - A *role binding* gives a principal one role in one scope. The controller maps roles to
@@ -43,6 +44,7 @@
 //! ```
 
 pub mod access_key;
+pub mod child;
 pub mod invitation;
 pub mod onboarding;
 pub mod person;

@@ -3,6 +3,7 @@
 //! whole state, so a live controller calls it only on request.
 
 mod accounting;
+mod children;
 mod networks;
 mod scaling;
 mod storage;
@@ -292,7 +293,8 @@ fn usage(state: &State, violations: &mut Vec<String>) {
     for instance in state.instances.iter() {
         let is_executing = instance.state == InstanceState::Running
             && !instance.is_paused()
-            && !instance.is_asleep();
+            && !instance.is_asleep()
+            && !instance.is_held_asleep();
         if is_executing && !instance.is_metered(state) {
             violations.push(format!("D2: {} runs and is not metered", instance.id));
         }
@@ -332,6 +334,7 @@ fn money(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("D9: {project} is metered past its hard limit"));
         }
     }
+    children::check(state, violations);
     for description in state.descriptions.iter() {
         if !ledger::is_needed(state, description.subject) {
             violations.push(format!(
@@ -398,6 +401,8 @@ fn derived(state: &State, violations: &mut Vec<String>) {
         && rebuilt.owned == state.derived.owned
         && rebuilt.project_names == state.derived.project_names
         && rebuilt.project_members == state.derived.project_members
+        && rebuilt.attendances == state.derived.attendances
+        && rebuilt.held_asleep == state.derived.held_asleep
         && rebuilt.transitional == state.derived.transitional
         && rebuilt.expiring == state.derived.expiring
         && rebuilt.deleted == state.derived.deleted

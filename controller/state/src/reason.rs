@@ -55,6 +55,7 @@ reasons! {
         "its host did not finish `{state}` in time; try `cloudctl {retry}` or delete it",
     SpendingLimit = "its project reached a spending limit; see `cloudctl budget show`",
     Suspended = "the operator suspended its project",
+    ProjectEnded = "it was stopped at its project's end date",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
     Moved { host, from } = "moved to {host} from {from}",

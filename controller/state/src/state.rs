@@ -74,6 +74,10 @@ pub struct Derived {
     pub project_names: OrdMap<Name, ProjectId>,
     /// The principals that have a role in each project.
     pub project_members: OrdSet<(ProjectId, PrincipalId)>,
+    /// The children in which each e-mail address has a seat.
+    pub attendances: OrdSet<(String, ProjectId)>,
+    /// The instances that a hard limit holds asleep.
+    pub held_asleep: OrdSet<InstanceId>,
     /// Instances with a deadline, by the start of their state.
     pub transitional: OrdSet<(TimestampMs, InstanceId)>,
     /// Instances by their expiry time.
@@ -127,6 +131,8 @@ impl Derived {
         mark(&mut self.deleted, deleted, is_present);
         let expiry = instance.expires_at.zip(Some(id));
         mark(&mut self.expiring, expiry, is_present);
+        let held = instance.is_held_asleep().then_some(id);
+        mark(&mut self.held_asleep, held, is_present);
     }
 
     /// Returns whether `note_instance` adds the same for both. It ignores mere progress.
@@ -224,6 +230,9 @@ impl Derived {
         }
         for principal in state.principals.iter() {
             derived.project_members.extend(principal.memberships());
+        }
+        for child in state.children.iter() {
+            derived.attendances.extend(child.attendances());
         }
         for request in state.requests.iter() {
             let project = &request.request.project;

@@ -32,6 +32,8 @@ use crate::compute::launch_template::{LaunchTemplate, TemplateVersion};
 use crate::compute::placement::Placement;
 use crate::compute::scaling_group::{GroupMember, ScalingGroup};
 use crate::identity::access_key::AccessKey;
+use crate::identity::child::Child;
+use crate::identity::child::parent::Parent;
 use crate::identity::invitation::Invitation;
 use crate::identity::person::{Approval, Person};
 use crate::identity::principal::Principal;
@@ -225,6 +227,8 @@ tables! {
     66: problems: Problem;
     67: cluster_backups: ClusterBackupSchedule;
     68: payments: Payment;
+    69: parents: Parent;
+    70: children: Child;
 }
 
 impl State {

@@ -9,8 +9,13 @@ use crate::text::{enum_word, escape, plural};
 pub fn runway(runway: &Runway) -> String {
     let left = crate::text::cents(runway.left_nanos);
     let currency = escape(&runway.currency);
-    let source = if runway.is_credit { "credit" } else { "budget" };
+    let source = match runway.is_credit {
+        true => "credit",
+        false if runway.is_parents_limit => "spending limit",
+        false => "budget",
+    };
     let then = match runway.action() {
+        BudgetAction::Stop if runway.is_parents_limit => ", then instances sleep or stop",
         BudgetAction::Stop => ", then instances stop",
         BudgetAction::Refuse => ", then new resources are refused",
         BudgetAction::Warn | BudgetAction::Unspecified => "",
@@ -21,7 +26,9 @@ pub fn runway(runway: &Runway) -> String {
             let time = roughly(seconds);
             format!("{left} {currency} of {source} lasts about {time}{then}")
         }
-        None if runway.is_credit => format!("{left} {currency} of credit is left"),
+        None if runway.is_credit || runway.is_parents_limit => {
+            format!("{left} {currency} of {source} is left")
+        }
         None => format!("{left} {currency} of budget lasts until the month ends"),
     }
 }
@@ -48,6 +55,9 @@ pub fn threshold(threshold: &BudgetThreshold) -> String {
 pub fn in_force(budget: &Budget) -> &'static str {
     match budget.in_force() {
         _ if !budget.suspension.is_empty() => "the operator has suspended the project",
+        BudgetAction::Stop if budget.sleep_at_limit => {
+            "instances sleep; starts and new resources are refused"
+        }
         BudgetAction::Stop => "instances were stopped; starts and new resources are refused",
         BudgetAction::Refuse => "starts and new resources are refused",
         BudgetAction::Warn | BudgetAction::Unspecified => "",
@@ -130,6 +140,7 @@ mod test {
             left_nanos: 12_300_000_000,
             seconds: Some(553_500),
             currency: "EUR".to_owned(),
+            is_parents_limit: false,
         };
         let text = "12.30 EUR of credit lasts about 6 days, then instances stop";
         assert_eq!(runway(&left), text);

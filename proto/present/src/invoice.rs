@@ -109,6 +109,7 @@ pub fn describe(line: &InvoiceLine) -> String {
         InvoiceLineKind::Discount => format!("Discount {}", percent(line.basis_points)),
         InvoiceLineKind::SpendingLimit => "Compute past the spending limit".to_owned(),
         InvoiceLineKind::GrantedCredit => "Granted credit".to_owned(),
+        InvoiceLineKind::Child => format!("Project {resource}"),
         InvoiceLineKind::Correction => "Correction".to_owned(),
         InvoiceLineKind::Unspecified => "Other".to_owned(),
     }

@@ -7,6 +7,7 @@ use nube_state::billing::budget::{self, Action, Budget, Threshold};
 use nube_state::billing::ledger::Ledger;
 use nube_state::billing::{account, invoice};
 use nube_state::command::AddCredit;
+use nube_state::identity::child;
 use nube_state::{Account, Command, Kind, State};
 use nube_types::limits::THRESHOLDS_PER_BUDGET_MAX;
 use nube_types::{Nanos, ProjectId};
@@ -113,6 +114,10 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
     };
     let budget = account.budget.as_ref();
     let credit = account.credit;
+    let children_spent =
+        child::billed_to(state, project).map(|child| budget::spent(state, child.project, month));
+    let forecasts =
+        child::family(state, project).map(|member| Ledger::live(state, member).forecast());
     let thresholds = budget.into_iter().flat_map(|budget| &budget.thresholds);
     v1::Budget {
         currency: state.prices.currency.clone(),
@@ -120,7 +125,9 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         monthly_nanos: budget.map_or(0, |budget| budget.monthly.0),
         thresholds: thresholds.map(threshold).collect(),
         spent_nanos: budget::spent(state, project, month).0,
-        forecast_nanos: Ledger::live(state, project).forecast().0,
+        children_spent_nanos: children_spent.sum::<Nanos>().0,
+        forecast_nanos: forecasts.sum::<Nanos>().0,
+        sleep_at_limit: budget::sleeps_at_limit(state, project),
         cost_nanos_per_hour: hourly_cost(state, project).0,
         in_force: budget::in_force(state, project).map_or(0, |in_force| action(in_force).into()),
         paid_credit_nanos: credit.paid.0,
@@ -130,7 +137,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         runway: runway(state, project, Nanos(0)),
         as_of_ms: state.time.0,
         etag: etag(budget),
-        suspension: account.suspension.clone().unwrap_or_default(),
+        suspension: convert::id_or_empty(account::suspension::reason(state, project)),
     }
 }
 
@@ -200,7 +207,9 @@ fn accounts(
         .range_from(first)
         .map(|project| project.id)
         .take_while(|id| request.all_projects && is_wanted(id));
-    let projects = std::collections::BTreeSet::from_iter(with_account.chain(others));
+    let mut projects = std::collections::BTreeSet::from_iter(with_account.chain(others));
+    // A child's usage is in its parent's balance.
+    projects.retain(|project| only.is_some() || child::parent_of(state, *project).is_none());
     let (page, next_page_token) = page::cut(
         projects.iter(),
         |id| *id,
@@ -263,6 +272,15 @@ impl BudgetService for Service {
             ))
         };
         self.change(&permit, &change, set).await
+    }
+
+    async fn set_sleep_at_limit(
+        &self,
+        request: Request<v1::SetSleepAtLimitRequest>,
+    ) -> Reply<v1::Budget> {
+        let (permit, change) = mutate::take(request)?;
+        let command = Command::SetSleepAtLimit(permit.project, change.sleep);
+        self.change(&permit, &change, |_| Ok(command.clone())).await
     }
 
     async fn list_accounts(

@@ -50,7 +50,11 @@ impl InstanceTypeService for Service {
         let project = crate::auth::caller(&request)?.project;
         let state = self.context.read().await?;
         let is_listed = |size: &&InstanceType| {
-            request.get_ref().include_retired || !instance_type::is_retired(&state, &size.name)
+            let is_allowed =
+                nube_state::identity::child::limits::check_type(&state, project, &size.name)
+                    .is_ok();
+            request.get_ref().include_retired
+                || (is_allowed && !instance_type::is_retired(&state, &size.name))
         };
         let mut sizes: Vec<_> = state.instance_types.iter().filter(is_listed).collect();
         sizes.sort_by_key(|size| {

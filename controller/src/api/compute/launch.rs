@@ -7,6 +7,7 @@ use nube_scheduler::{Accelerator, Decision, Driver, Isolation, Strategy};
 use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::compute::instance::resize;
 use nube_state::compute::instance_type;
+use nube_state::identity::child::limits;
 use nube_state::identity::{project, ssh_key};
 use nube_state::network::{network, uplink};
 use nube_state::storage::restore;
@@ -173,7 +174,7 @@ pub fn check(
     let labels = field::labels("labels", &request.labels)?;
     let user_data_sealed = user_data(context, project, &request.user_data)?;
     warning::if_user_data_is_ignored(&request.user_data, image);
-    let mut size = size(state, image, &request.instance_type)?;
+    let mut size = size(state, project, image, &request.instance_type)?;
     let volumes = volumes::check(state, caller, request, &mut size)?;
     let devices = devices::check(state, request, image, volumes.root)?;
     let mut options = options(state, request, &size)?;
@@ -268,14 +269,21 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
 }
 
 /// The named type, or else the image's default. The disk is enlarged if the image needs it.
-fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
+fn size(
+    state: &State,
+    project: ProjectId,
+    image: &Image,
+    named: &str,
+) -> Result<InstanceType, Status> {
     let size = match named {
-        "" => instance_type::default_for(state, image),
+        "" => limits::default_type(state, project, image),
         named => state
             .instance_types
             .get(&field::type_or_alias(state, named)),
     };
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, named))?;
+    limits::check_type(state, project, &size.name)
+        .map_err(|refusal| status::from_refusal(&refusal))?;
     Ok(InstanceType {
         disk: resize::disk_of(size, image),
         ..size.clone()

@@ -11,6 +11,7 @@ use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::v1;
 use nube_state::State;
 use nube_state::cluster::version;
+use nube_state::compute::instance::sleep::hold;
 use nube_state::{Instance, InstanceState};
 use nube_types::ProjectId;
 use tokio_util::task::AbortOnDropHandle;
@@ -50,7 +51,12 @@ pub(crate) async fn open(
     wait_ms: u32,
 ) -> Result<Attached, Status> {
     let wait = Duration::from_millis(wait_ms.into());
-    let traffic = traffic(&context.views.now(), instance, &kind);
+    let state = context.views.now();
+    if !matches!(kind, Kind::SerialLog(_)) {
+        hold::check_free(&state, instance).map_err(|refusal| status::from_refusal(&refusal))?;
+    }
+    let traffic = traffic(&state, instance, &kind);
+    drop(state);
     let place = (instance.node, instance.project, instance.id);
     context
         .agents

@@ -11,6 +11,7 @@ use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use super::principal;
+use crate::api::cluster::join::redeem;
 use crate::api::mutate::{self, mutate};
 use crate::api::resolve;
 use crate::auth;
@@ -138,6 +139,37 @@ pub fn created_key(done: &mutate::Done) -> Result<&AccessKey, Status> {
     resolve::by_id(&done.state, id)
 }
 
+impl Service {
+    /// Returns `None` if this controller serves no EC2 endpoint.
+    fn aws_credentials(&self, key: &AccessKey) -> Option<v1::AwsCredentials> {
+        Some(v1::AwsCredentials {
+            access_key_id: key.id.to_string(),
+            secret_access_key: self.context.secret.signing_secret(key),
+            endpoint_url: self.context.config.console_url()?,
+            region: nube_types::net::REGION.to_owned(),
+        })
+    }
+
+    /// The AWS secret reveals nothing further, because the token's holder may ask for it.
+    fn show_new_key(
+        &self,
+        state: &State,
+        key: &AccessKey,
+        secret: &str,
+        mut warnings: Vec<String>,
+    ) -> Response<v1::CreateAccessKeyResponse> {
+        warnings.extend(dependence_warning(state, key));
+        Response::new(v1::CreateAccessKeyResponse {
+            access_key: Some(convert::access_key(state, key)),
+            token: format!("{TOKEN_PREFIX}{}.{secret}", key.id),
+            warnings,
+            controllers: redeem::addresses(state, v1::JoinRole::Controller),
+            ca: self.context.issuer.ca_pem().to_owned(),
+            aws: self.aws_credentials(key),
+        })
+    }
+}
+
 #[tonic::async_trait]
 impl AccessKeyService for Service {
     async fn create_access_key(
@@ -169,11 +201,7 @@ impl AccessKeyService for Service {
         };
         let done = mutate(&self.context, &change, permit, create).await?;
         let key = created_key(&done)?;
-        Ok(Response::new(v1::CreateAccessKeyResponse {
-            access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),
-            warnings: dependence_warning(&done.state, key).into_iter().collect(),
-        }))
+        Ok(self.show_new_key(&done.state, key, &secret(key.id), Vec::new()))
     }
 
     async fn list_access_keys(
@@ -261,19 +289,14 @@ impl AccessKeyService for Service {
             });
             Ok(Command::RotateAccessKey(old.id, new, rotated_by))
         };
-        let mut warnings =
+        let warnings =
             dependent_key_warnings(&*self.context.read().await?, &caller, &change.access_key);
         let done = mutate(&self.context, &change, &permit, rotate).await?;
         let Outcome::AccessKey(id) = done.outcome else {
             return Err(absent());
         };
         let key = done.state.access_keys.get(&id).ok_or_else(absent)?;
-        warnings.extend(dependence_warning(&done.state, key));
-        Ok(Response::new(v1::CreateAccessKeyResponse {
-            access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),
-            warnings,
-        }))
+        Ok(self.show_new_key(&done.state, key, &secret(id), warnings))
     }
 
     async fn confirm_access_key(
@@ -354,9 +377,9 @@ impl AccessKeyService for Service {
         let state = self.context.read().await?;
         let key = require(&state, &permit, &reference)?;
         let text = "this controller serves no EC2 endpoint; the operator can set `console_listen`";
-        let endpoint = self.context.config.console_url();
-        let endpoint_url =
-            endpoint.ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?;
+        let credentials = self
+            .aws_credentials(key)
+            .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?;
         if caller.access_key != Some(key.id) && version::current(&state) >= version::ACCOUNTING {
             mutate::submit(
                 &self.context,
@@ -366,12 +389,7 @@ impl AccessKeyService for Service {
             )
             .await?;
         }
-        Ok(Response::new(v1::AwsCredentials {
-            access_key_id: key.id.to_string(),
-            secret_access_key: self.context.secret.signing_secret(key),
-            endpoint_url,
-            region: nube_types::net::REGION.to_owned(),
-        }))
+        Ok(Response::new(credentials))
     }
 
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
@@ -392,6 +410,8 @@ impl AccessKeyService for Service {
             cluster_version_max: nube_state::cluster::version::MAX,
             person: person.map(|person| convert::principal(&state, person, None)),
             site: Some(convert::site::profile(&state, false)),
+            parent_name: convert::child::parent_name(&state, caller.project),
+            may_have_children: state.parents.get(&caller.project).is_some(),
             project_role: role_number(caller.project_role),
             cell_role: role_number(caller.cell_role),
             actor: caller.actor,

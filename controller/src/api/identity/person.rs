@@ -50,14 +50,16 @@ fn shown(state: &State, invitation: &Invitation) -> v1::Invitation {
     }
 }
 
-impl Service {
-    fn check_console(&self, state: &State) -> Result<(), Status> {
-        let text = "a link needs the console; the operator can set `console_listen`, and `cloudctl site set --url`";
-        self.context
-            .site_url(state)
-            .map(drop)
-            .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))
-    }
+/// Refuses unless there is a console that a link can lead to.
+pub(crate) fn check_console(
+    context: &crate::context::Context,
+    state: &State,
+) -> Result<(), Status> {
+    let text = "a link needs the console; the operator can set `console_listen`, and `cloudctl site set --url`";
+    context
+        .site_url(state)
+        .map(drop)
+        .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))
 }
 
 #[tonic::async_trait]
@@ -77,7 +79,7 @@ impl PersonService for Service {
             .ok_or_else(|| status::invalid("role", "required"))?;
         let scope = (!change.cluster).then_some(permit.project);
         let invite = |state: &State| {
-            self.check_console(state)?;
+            check_console(&self.context, state)?;
             let is_mailed = mail::is_on(state) && !change.print;
             Ok(Command::Invite(Invite {
                 key: (scope, rand::random()),
@@ -167,7 +169,7 @@ impl PersonService for Service {
         let (permit, change) = mutate::take(request)?;
         let reset = |state: &State| {
             let id = find::password_user(state, &change.principal)?.id;
-            self.check_console(state)?;
+            check_console(&self.context, state)?;
             Ok(Command::ChangePerson(
                 id,
                 ChangePerson::PrintReset(rand::random()),

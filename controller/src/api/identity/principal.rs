@@ -61,7 +61,11 @@ pub(crate) fn check_not_last_admin(
             && principal.role_at(project) == Some(AccessRole::Admin)
     };
     let steps_down = is_admin(principal) && new_role != Some(AccessRole::Admin);
+    // A child always has its parent's admins.
+    let is_child =
+        project.is_some_and(|id| nube_state::identity::child::parent_of(state, id).is_some());
     if !steps_down
+        || is_child
         || caller.is_cluster_admin()
         || state
             .principals

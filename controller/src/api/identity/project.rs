@@ -225,8 +225,8 @@ impl ProjectService for Service {
         request: Request<v1::CloseProjectRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let change = change.reviewed_by(closure::review);
-        let close = |state: &State| closure::command(state, permit.project, &change);
+        let change = change.reviewed_by(|_, result| closure::review(result.state, result.outcome));
+        let close = |state: &State| closure::command(state, &permit, &change);
         let done = mutate(&self.context, &change, &permit, close).await?;
         crate::api::cluster::operation::shown(&done, &permit)
     }

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::upload;
 use crate::api::mutate::{self, Done, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::replication;
@@ -256,6 +256,7 @@ impl ImageService for Service {
 
     async fn register_image(&self, request: Request<v1::RegisterImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_registered_image);
         wait_for_hints(&self.context).await;
         let register = |state: &State| {
             registration(state, permit.project, change.image.as_ref()).map(Command::RegisterImage)
@@ -271,11 +272,13 @@ impl ImageService for Service {
         let state = self.context.read().await?;
         let command = validate_image(&state, caller.project, message.image.as_ref(), announced)?;
         image::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
+        warning::if_host_key_is_ignored(&command);
         Ok(Response::new(v1::PreviewImageResponse {}))
     }
 
     async fn create_image(&self, request: Request<v1::CreateImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_created_image);
         registered(&create::create(&self.context, &permit, &change).await?)
     }
 
@@ -295,7 +298,7 @@ impl ImageService for Service {
         let state = self.context.read().await?;
         // A filter must not reveal the labels of another project's image.
         let is_visible = |image: &&nube_state::Image| match message.labels.is_empty() {
-            true => image.is_for(caller.project),
+            true => image.is_for(&state, caller.project),
             false => image.spec.project == caller.project && !image.deleted,
         };
         let images = state.images.iter().filter(is_visible);
@@ -353,6 +356,7 @@ impl ImageService for Service {
             image: &change.image,
             with: None,
             offered: change.public,
+            to_children: false,
         };
         registered(&offer::change(&self.context, &permit, &change, offer).await?)
     }
@@ -362,9 +366,15 @@ impl ImageService for Service {
         request: Request<v1::SetImageShareRequest>,
     ) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
+        let with = match (change.children, change.project.as_str()) {
+            (true, "") => None,
+            (true, _) => return Err(status::invalid("project", "leave it out with `children`")),
+            (false, name) => Some(field::name("project", name)?),
+        };
         let offer = offer::Offer {
             image: &change.image,
-            with: Some(field::name("project", &change.project)?),
+            with,
+            to_children: change.children,
             offered: change.shared,
         };
         registered(&offer::change(&self.context, &permit, &change, offer).await?)

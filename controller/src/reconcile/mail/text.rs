@@ -1,17 +1,18 @@
 //! The recipients and the wording of each kind of mail.
 
+mod limits;
+
 use nube_billing::invoice::InvoiceNumber;
-use nube_present::budget::roughly;
 use nube_present::invoice as document;
 use nube_present::text::{amount, minute};
 use nube_proto::v1::InvoiceKind;
+use nube_state::AccessRole;
 use nube_state::State;
 use nube_state::billing::account;
-use nube_state::billing::budget::Action;
 use nube_state::cluster::problem::Bulletin;
 use nube_state::identity::invitation;
 use nube_state::identity::principal;
-use nube_state::site::mail::{LowFunds, Mail, Topic};
+use nube_state::site::mail::{Mail, Topic};
 use nube_state::site::site;
 use nube_state::site::webhook::Notice;
 use nube_types::{Nanos, PrincipalId, ProjectId};
@@ -62,6 +63,9 @@ pub async fn write(
         Topic::Notice(Notice::Invoice(number)) => writer.invoice(*number, false).await?,
         Topic::Reminder(number) => writer.invoice(*number, true).await?,
         Topic::Notice(Notice::Problems(bulletin)) => writer.problems(bulletin),
+        Topic::Notice(Notice::ChildLimit { limit, .. }) => Some(writer.child_limit(*limit)),
+        Topic::ParentLimit => Some(writer.parent_limit()),
+        Topic::Ending(ending) => Some(writer.ending(*ending)),
         Topic::Notice(notice) => Some(writer.limit(notice)),
         Topic::LowFunds(funds) => Some(writer.low_funds(*funds)),
         Topic::Suspension(Some(reason)) => Some(writer.notice(
@@ -94,6 +98,10 @@ pub async fn write(
     let Some(mut letter) = letter else {
         return Ok(None);
     };
+    // A child that only has an access key, or whose people have not joined, is no fault.
+    if letter.to.is_empty() && writer.parent().is_some() {
+        return Ok(None);
+    }
     if letter.to.is_empty() {
         return Err("the project has no billing e-mail address, and no admin with one".to_owned());
     }
@@ -129,7 +137,11 @@ impl Writer<'_> {
     }
 
     /// Returns the addresses of the project's admins. For a deleted project they are its last ones.
+    /// In a child, which needs no admin of its own, they are those of all members.
     fn admins(&self) -> Vec<String> {
+        if self.parent().is_some() {
+            return principal::addresses(self.state, self.project, AccessRole::Member);
+        }
         let account = self
             .project
             .and_then(|project| self.state.accounts.get(&project));
@@ -280,64 +292,6 @@ impl Writer<'_> {
             format!("{name} now pays for the image {image}"),
             body,
             "/bill",
-        )
-    }
-
-    /// Writes that a budget's threshold is reached or, for any other notice, that credit is out.
-    fn limit(&self, notice: &Notice) -> Letter {
-        let name = &self.name;
-        let Notice::Threshold {
-            month,
-            threshold,
-            monthly,
-            spent,
-        } = notice
-        else {
-            let body = format!(
-                "The credit of {name} is used up. {STOPPED} Add credit to start them again:"
-            );
-            return self.notice(
-                format!("The credit of {name} is used up"),
-                body,
-                "/bill/payment",
-            );
-        };
-        let (subject_suffix, effect) = match threshold.action {
-            Action::Warn => ("", "This is a warning, and nothing was changed."),
-            Action::Refuse => (
-                "",
-                "Until you raise the budget, nothing can be started or created.",
-            ),
-            Action::Stop => (", and its servers were stopped", STOPPED),
-        };
-        let spent = self.money(*spent);
-        let monthly = self.money(*monthly);
-        self.notice(
-            format!(
-                "{name} has reached {}% of its budget{subject_suffix}",
-                threshold.percent
-            ),
-            format!("In {month}, {name} has spent {spent} of its budget of {monthly}. {effect}"),
-            "/bill/budget",
-        )
-    }
-
-    fn low_funds(&self, funds: LowFunds) -> Letter {
-        let name = &self.name;
-        let left = self.money(funds.left);
-        let time = roughly(funds.seconds);
-        let (funding, advice, page) = match funds.is_credit {
-            true => ("credit", "Add credit", "/bill/payment"),
-            false => ("budget", "Raise the budget", "/bill/budget"),
-        };
-        let body = format!(
-            "{name} has {left} of {funding} left. At the current cost, its servers stop in about {time}. \
-             {advice} to keep them running:"
-        );
-        self.notice(
-            format!("The {funding} of {name} is running low"),
-            body,
-            page,
         )
     }
 

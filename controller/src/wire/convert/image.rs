@@ -116,6 +116,7 @@ pub fn priced_image(state: &State, record: &state::Image) -> v1::Image {
         damaged: damage::has_marked(state, record.blobs()),
         public: record.public,
         labels: super::labels(state, state::Kind::Image, record.id.0),
+        for_children: record.for_children,
         shared_with: shares.map(|share| share.name.to_string()).collect(),
         ..image(record)
     }

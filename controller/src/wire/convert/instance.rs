@@ -2,12 +2,13 @@
 
 use nube_proto::{machine, v1};
 use nube_state as state;
+use nube_state::billing::budget;
 use nube_state::cluster::operation::moves;
 use nube_state::cluster::version;
 use nube_state::compute::instance::behavior::Behavior;
 use nube_state::compute::instance::keys::{self, KeyState};
 use nube_state::compute::instance::sleep::{Request, Sleep};
-use nube_state::storage::restore;
+use nube_state::storage::{restore, snapshot};
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
 
@@ -30,6 +31,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let project = instance.project;
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
+    let snapshot =
+        snapshot::of_image(state, instance.image).filter(|snapshot| snapshot.project == project);
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::storage::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
@@ -42,6 +45,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         instance_type: instance.instance_type.clone(),
         image_id: instance.image.to_string(),
         image_name: image_name.unwrap_or_default(),
+        snapshot_name: super::id_or_empty(snapshot.map(|snapshot| &snapshot.name)),
         desired_state: desired(instance.desired).into(),
         state: instance_state(instance.state).into(),
         stage: stage(instance.stage).into(),
@@ -95,7 +99,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     message
 }
 
-/// The stored reason of a lost instance cannot name its newest backup, because that may change.
+/// Adds what the stored reason cannot say, because it changes later: the newest backup of a lost
+/// instance, or that the limit which stopped an instance has ended.
 fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
     let name = &instance.name;
     match Reason::parse(&instance.reason) {
@@ -119,6 +124,15 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                 "its host was lost, and its restore has ended early; `cloudctl restore {name}` tries again"
             )
         }
+        Reason::Suspended | Reason::SpendingLimit => {
+            if state::billing::account::suspension::reason(state, instance.project).is_some() {
+                Reason::Suspended.to_string()
+            } else if budget::in_force(state, instance.project) >= Some(budget::Action::Refuse) {
+                Reason::SpendingLimit.to_string()
+            } else {
+                format!("its project may run instances again; `cloudctl start {name}` starts it")
+            }
+        }
         _ => instance.reason.clone(),
     }
 }
@@ -130,6 +144,10 @@ fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
     message.expires_at_ms = instance.expires_at.map_or(0, |at| at.0);
     message.sleep = instance.sleep.as_deref().map(sleep);
     message.start_priority = instance.start_priority.unwrap_or_default();
+    if instance.is_held_asleep() {
+        message.reason = "it sleeps until its project's spending limit is raised".to_owned();
+        message.set_reason_code(v1::ReasonCode::SpendingLimit);
+    }
     if instance.held_since.is_some() {
         message.reason = "it waits for the instances with a higher start priority".to_owned();
     }

@@ -70,6 +70,11 @@ fn line(document: &Document, line: &Line) -> v1::InvoiceLine {
         Charge::SpendingLimit => Kind::SpendingLimit,
         Charge::GrantedCredit => Kind::GrantedCredit,
         Charge::Correction => Kind::Correction,
+        Charge::Child { project, name } => {
+            message.resource = project.to_string();
+            message.description.clone_from(name);
+            Kind::Child
+        }
         Charge::OneOff(text) => {
             message.description.clone_from(text);
             Kind::Charge

@@ -16,7 +16,9 @@ pub fn code(reason: Reason<'_>) -> ReasonCode {
         Reason::HostRemoved { .. } => ReasonCode::HostRemoved,
         Reason::DiskLost { .. } => ReasonCode::DiskLost,
         Reason::TimedOut { .. } => ReasonCode::TimedOut,
-        Reason::SpendingLimit | Reason::Suspended => ReasonCode::SpendingLimit,
+        Reason::SpendingLimit | Reason::Suspended | Reason::ProjectEnded => {
+            ReasonCode::SpendingLimit
+        }
         Reason::Placed { .. } => ReasonCode::Placed,
         Reason::Replaced { .. } => ReasonCode::Replaced,
         Reason::Moved { .. } => ReasonCode::Moved,

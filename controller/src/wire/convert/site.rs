@@ -115,6 +115,8 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
         Topic::ImageWithdrawn(image) => format!("deleted image {image}"),
         Topic::Closed { name, .. } => format!("closure of {name}"),
         Topic::Credit(_) => "change of credit".to_owned(),
+        Topic::Ending(_) => "end of a child project".to_owned(),
+        Topic::ParentLimit => "limit of the parent project".to_owned(),
     };
     v1::Mail {
         id: mail.id.to_string(),

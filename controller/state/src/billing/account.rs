@@ -68,6 +68,12 @@ pub struct Account {
     /// The tenant has entered `buyer`, and it did not lower VAT then.
     #[cbor(n(14), skip_if = "std::ops::Not::not")]
     pub is_buyer_unapproved: bool,
+    /// The project that pays for this one.
+    #[n(15)]
+    pub parent: Option<ProjectId>,
+    /// At a hard limit, instances sleep instead of stopping.
+    #[cbor(n(16), skip_if = "std::ops::Not::not")]
+    pub sleeps_at_limit: bool,
 }
 
 impl Record for Account {
@@ -131,6 +137,8 @@ pub fn get_or_default(state: &State, project: ProjectId) -> Account {
         notices: None,
         last_admins: Vec::new(),
         is_buyer_unapproved: false,
+        parent: None,
+        sleeps_at_limit: false,
     })
 }
 
@@ -212,7 +220,7 @@ pub(crate) fn set_buyer(
     project: ProjectId,
     buyer: Box<Party>,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, project)?;
+    check_invoiced(state, project)?;
     buyer.check().map_err(broken)?;
     budget::change(state, project, |account| {
         account.buyer = Some(buyer);
@@ -229,7 +237,7 @@ pub(crate) fn request_buyer(
     project: ProjectId,
     buyer: Option<Box<Party>>,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, project)?;
+    check_invoiced(state, project)?;
     let mut account = get_or_default(state, project);
     if let Some(buyer) = &buyer {
         buyer.check().map_err(broken)?;
@@ -261,7 +269,7 @@ pub(crate) fn set_vat_rate(
     project: ProjectId,
     rate: Option<u32>,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, project)?;
+    check_invoiced(state, project)?;
     if rate.is_some_and(|rate| rate > BASIS_POINTS) {
         let rule = format!("0 to {BASIS_POINTS}");
         return Err(Refusal::invalid("basis_points", rule));
@@ -275,9 +283,32 @@ pub(crate) fn set_prepaid(
     project: ProjectId,
     is_prepaid: bool,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, project)?;
+    check_invoiced(state, project)?;
     budget::change(state, project, |account| account.is_prepaid = is_prepaid);
     Ok(Outcome::Done)
+}
+
+/// Refuses unless the project exists and gets invoices of its own.
+fn check_invoiced(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    project::find(state, project)?;
+    crate::identity::child::check_pays_itself(state, project)
+}
+
+pub(crate) fn set_sleep_at_limit(
+    state: &mut State,
+    project: ProjectId,
+    sleeps: bool,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    state.accounts.put(Account {
+        sleeps_at_limit: sleeps,
+        ..get_or_default(state, project)
+    });
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_sleep_at_limit(state: &State, project: ProjectId, sleeps: bool) -> Note {
+    note("budget.at_limit", state, project).detail(if sleeps { "sleep" } else { "stop" })
 }
 
 /// Suspends the project, or resumes it if `reason` is `None`. Its instances then stay stopped.
@@ -293,7 +324,7 @@ pub(crate) fn suspend(
             account.suspension.clone_from(&reason)
         });
         if reason.is_some() {
-            budget::stop_all(state, project);
+            budget::halt_all(state, project);
         }
         mail::queue(state, Some(project), Topic::Suspension(reason));
     }
@@ -316,7 +347,7 @@ fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal
     // What a deleted project has left can be paid back.
     let is_refund = command.amount.0 < 0 && version::current(state) >= version::ACCOUNTING;
     if !is_refund || state.accounts.get(&command.project).is_none() {
-        project::find(state, command.project)?;
+        check_invoiced(state, command.project)?;
     }
     check_amount(state, command.amount)?;
     party::check_text("note", &command.note).map_err(broken)?;

@@ -105,8 +105,9 @@ pub fn first_open(state: &State) -> UtcMonth {
 
 /// Returns the oldest month for which the project is not invoiced.
 pub fn first_uninvoiced(state: &State, project: ProjectId) -> UtcMonth {
+    let payer = crate::identity::child::payer(state, project);
     match (current(state).sealed, current(state).closing) {
-        (Some(sealed), Some(Closing::Invoicing(last))) if Some(project) > last => sealed,
+        (Some(sealed), Some(Closing::Invoicing(last))) if Some(payer) > last => sealed,
         _ => first_open(state),
     }
 }

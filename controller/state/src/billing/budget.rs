@@ -2,20 +2,25 @@
 //! `EnforceBudget`. That entry checks again, records each threshold so that it acts once, stops the
 //! instances, and waives what they cost past the limit. The ledger keeps the true run times.
 
+pub mod child_limit;
+pub(crate) mod waiver;
+
 use minicbor::{Decode, Encode};
 use nube_billing::invoice::scale;
 use nube_billing::{EndReason, UtcMonth, statement};
 use nube_types::limits::{AMOUNT_NANOS_MAX, NODE_SEEN_COMMIT_MS, THRESHOLDS_PER_BUDGET_MAX};
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
+use self::waiver::Cause;
 use crate::billing::account::{self, Account};
 use crate::billing::ledger::Ledger;
 use crate::billing::{books, usage};
 use crate::cluster::clock;
 use crate::cluster::event::Note;
 use crate::command::Command;
+use crate::compute::instance::sleep::hold;
 use crate::compute::instance::{self, DesiredState, Instance};
-use crate::identity::project;
+use crate::identity::{child, project};
 use crate::outcome::{Outcome, Refusal};
 use crate::site::mail::{self, Topic};
 use crate::site::webhook::{self, Notice};
@@ -66,6 +71,12 @@ impl Budget {
         scale(self.monthly, threshold.percent, 100)
     }
 
+    fn hard_limit(&self) -> Option<Nanos> {
+        let mut thresholds = self.thresholds.iter();
+        let stop = thresholds.find(|threshold| threshold.action == Action::Stop)?;
+        Some(self.amount(*stop))
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         if !(1..=AMOUNT_NANOS_MAX).contains(&self.monthly.0) {
             let rule = format!("above 0, and at most {}", Nanos(AMOUNT_NANOS_MAX).text(2));
@@ -108,19 +119,18 @@ pub struct BudgetMonth {
     /// See [`account::charge`].
     #[cbor(n(3), skip_if = "Vec::is_empty")]
     pub charges: Vec<statement::Item>,
+    /// A child's share of the compute time past its parent's budget.
+    #[n(4)]
+    pub waived_for_parent: Option<Nanos>,
+    /// Compute time past the limit that a child's parent has set.
+    #[n(5)]
+    pub waived_for_child_limit: Option<Nanos>,
 }
 
-pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
-    let account = state.accounts.get(&project);
-    let month = account.and_then(|account| account.months.get(&month));
-    month.map_or(Nanos(0), |record| {
-        record.waived.saturating_add(record.waived_for_credit)
-    })
-}
-
-/// Returns the net charges of one month that is not invoiced.
+/// Returns the net charges of one month that is not invoiced, with those of the project's children.
 pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
-    statement::net(&Ledger::live(state, project).items(month))
+    let net = |member| statement::net(&Ledger::live(state, member).items(month));
+    child::family(state, project).map(net).sum()
 }
 
 /// Returns the net charges of all months that are not invoiced.
@@ -144,12 +154,37 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
     let month = account.months.get(&UtcMonth::containing(state.time));
     let reached = month.into_iter().flat_map(|month| &month.reached);
-    let forced_stop =
-        (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
+    let is_forced = account.is_exhausted
+        || account.suspension.is_some()
+        || child::get(state, project).is_some_and(|child| child.has_ended())
+        || is_at_child_limit(state, project);
+    let of_parent = account.parent.and_then(|parent| in_force(state, parent));
     reached
         .map(|threshold| threshold.action)
-        .chain(forced_stop)
+        .chain(is_forced.then_some(Action::Stop))
+        .chain(of_parent)
         .max()
+}
+
+fn is_at_child_limit(state: &State, project: ProjectId) -> bool {
+    let month = UtcMonth::containing(state.time);
+    child::get(state, project).is_some_and(|child| child_limit::has_acted(child, month))
+}
+
+/// Returns whether the project's instances sleep at a hard limit. A suspension or an end stops them.
+pub fn sleeps_at_limit(state: &State, project: ProjectId) -> bool {
+    let has_chosen = |id| {
+        state
+            .accounts
+            .get(&id)
+            .is_some_and(|account| account.sleeps_at_limit)
+    };
+    let is_chosen = match child::get(state, project) {
+        Some(child) if child.has_ended() => false,
+        Some(child) => child.limits.sleeps_at_limit || has_chosen(project),
+        None => has_chosen(project),
+    };
+    is_chosen && account::suspension::reason(state, project).is_none()
 }
 
 /// Refuses anything that would add to the bill, while a limit is in force or the ledger is full.
@@ -159,7 +194,7 @@ pub fn admit(state: &State, project: ProjectId) -> Result<(), Refusal> {
 }
 
 /// Refuses while a budget, used-up credit or a suspension is in force that refuses or stops.
-pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
+pub fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
     if project::closure::running(state, project).is_some() {
         return Err(Refusal::SpendingLimit {
             project: account::project_name(state, project),
@@ -171,7 +206,18 @@ pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refus
     }
     let account = account::get_or_default(state, project);
     let why = match account.is_exhausted {
-        _ if account.suspension.is_some() => "the operator has suspended it; contact support",
+        _ if account::suspension::reason(state, project).is_some() => {
+            "the operator has suspended it; contact support"
+        }
+        _ if child::get(state, project).is_some_and(|child| child.has_ended()) => {
+            "it has ended; an admin of its parent project can extend it"
+        }
+        _ if is_at_child_limit(state, project) => {
+            "it has reached its spending limit; an admin of its parent project can raise it"
+        }
+        _ if account.parent.and_then(|parent| in_force(state, parent)) >= Some(Action::Refuse) => {
+            "its parent project has used up its budget or credit; ask an admin of the parent"
+        }
         true => "its prepaid credit is used up; ask the operator to add credit",
         false => {
             "it has reached its budget; a project admin can raise it with `cloudctl budget set`"
@@ -212,10 +258,13 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
     if account.is_prepaid && !account.is_exhausted && credit_left(state, account).0 <= 0 {
         notices.push(Notice::CreditExhausted);
     }
+    if let Some(child) = child::get(state, account.project) {
+        notices.extend(child_limit::newly_reached(state, child));
+    }
     notices
 }
 
-/// Returns the commands that the leader must propose.
+/// Returns the commands that the leader must propose for limits of money and of time.
 pub fn plan(state: &State) -> Vec<Command> {
     let accounts = state.accounts.iter();
     let due = accounts.filter(|account| !newly_reached(state, account).is_empty());
@@ -226,11 +275,13 @@ pub fn plan(state: &State) -> Vec<Command> {
             || instance.is_catching_up(state.time)
     };
     due.filter(|account| {
-        !state
-            .instances_of(account.project, None)
+        !child::family(state, account.project)
+            .flat_map(|member| state.instances_of(member, None))
             .any(has_unknown_usage)
     })
     .map(|account| Command::EnforceBudget(account.project))
+    .chain(hold::plan(state))
+    .chain(child::end::plan(state))
     .collect()
 }
 
@@ -252,7 +303,13 @@ pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
             } if threshold.action == Action::Stop => {
                 let limit = scale(monthly, threshold.percent, 100);
                 let excess = spent(state, project, month).saturating_sub(limit);
-                waive(state, (project, month), excess, |record| &mut record.waived);
+                waiver::grant(state, project, month, Cause::Budget, excess);
+            }
+            Notice::ChildLimit { month, limit } => {
+                let used =
+                    child::get(state, project).map(|child| child_limit::used(state, child, month));
+                let excess = used.unwrap_or_default().saturating_sub(limit);
+                waiver::grant(state, project, month, Cause::ChildLimit, excess);
             }
             Notice::CreditExhausted => {
                 // The overdraft is waived from the newest month backwards.
@@ -260,30 +317,11 @@ pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
                 for month in open.rev() {
                     let left = credit_left(state, &account::get_or_default(state, project));
                     let excess = Nanos(0).saturating_sub(left);
-                    waive(state, (project, month), excess, |record| {
-                        &mut record.waived_for_credit
-                    });
+                    waiver::grant(state, project, month, Cause::Credit, excess);
                 }
             }
             _ => {}
         }
-    }
-}
-
-/// Waives at most the month's compute charges.
-fn waive(
-    state: &mut State,
-    (project, month): (ProjectId, UtcMonth),
-    excess: Nanos,
-    field: fn(&mut BudgetMonth) -> &mut Nanos,
-) {
-    let compute = statement::compute(&Ledger::live(state, project).items(month));
-    let amount = excess.min(compute);
-    if amount.0 > 0 {
-        state.accounts.update(&project, |account| {
-            let waived = field(account.months.entry(month).or_default());
-            *waived = waived.saturating_add(amount);
-        });
     }
 }
 
@@ -310,6 +348,14 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
                 let detail = format!("{percent}% of {monthly} {currency} in {month}: {action}");
                 account::note("budget.threshold", state, project).detail(detail)
             }
+            Notice::ChildLimit { month, limit } => {
+                let key = (child::payer(state, project), project);
+                state
+                    .children
+                    .update(&key, |child| child.limit_reached_in = Some(*month));
+                let detail = format!("{} {}", limit.text(2), state.prices.currency);
+                account::note("child.limit", state, project).detail(detail)
+            }
             _ => {
                 account.is_exhausted = true;
                 account::note("credit.exhausted", state, project)
@@ -322,7 +368,7 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
         mail::notify(state, project, Topic::Notice(notice.clone()));
     }
     if in_force(state, project) == Some(Action::Stop) {
-        stop_all(state, project);
+        halt_all(state, project);
     }
     notices
 }
@@ -332,7 +378,21 @@ fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
     state.time.since_ms(last_seen) > 4 * NODE_SEEN_COMMIT_MS
 }
 
-pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
+/// Stops the instances of a project and its children, or holds them asleep.
+pub(crate) fn halt_all(state: &mut State, project: ProjectId) {
+    for member in Vec::from_iter(child::family(state, project)) {
+        let is_affected = state.instances_of(member, None).any(|instance| {
+            instance.desired == DesiredState::Running && !instance.is_held_asleep()
+        });
+        if is_affected && member != project {
+            mail::notify(state, member, Topic::ParentLimit);
+        }
+        halt(state, member);
+    }
+}
+
+fn halt(state: &mut State, project: ProjectId) {
+    let sleeps = sleeps_at_limit(state, project);
     let instances = state.instances_of(project, None);
     let running = instances.filter(|instance| instance.desired == DesiredState::Running);
     for instance in running.cloned().collect::<Vec<Instance>>() {
@@ -341,7 +401,10 @@ pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
         if is_stale(state, proven) {
             usage::close(state, instance.id, proven, EndReason::HostLost);
         }
-        instance::power::stop_for_limit(state, instance);
+        match sleeps && hold::is_possible(state, &instance) {
+            true => hold::begin(state, instance),
+            false => instance::power::stop_for_limit(state, instance),
+        }
     }
     crate::billing::overrun::cut(state, project);
 }
@@ -378,7 +441,10 @@ pub(crate) fn review(state: &mut State, project: ProjectId) {
 /// Stores the account without its invoiced months, because their invoices show what was waived.
 fn put(state: &mut State, mut account: Account) {
     let first = books::first_uninvoiced(state, account.project);
-    account.months.retain(|month, _| *month >= first);
+    // A child has no invoice of its own, so it keeps them.
+    if account.parent.is_none() {
+        account.months.retain(|month, _| *month >= first);
+    }
     state.accounts.put(account);
 }
 
@@ -392,37 +458,27 @@ pub(crate) fn set(
     let first = books::first_open(state);
     let now = UtcMonth::containing(state.time);
     act_and_waive(state, project);
-    let still_waived = budget
+    // What the new budget covers is charged after all. Otherwise a tenant could compute for free by
+    // reaching and raising a limit in turn.
+    let limit = budget
         .as_ref()
-        .and_then(|budget| past_limit(state, project, budget));
-    let still_waived = still_waived.unwrap_or_default();
-    change(state, project, |account| {
-        // A new budget does not apply to months that have ended.
-        let thresholds = budget.as_ref().map(|budget| budget.thresholds.clone());
-        for month in first.through(now).filter(|month| *month < now) {
-            account.months.entry(month).or_default().reached =
-                thresholds.clone().unwrap_or_default();
-        }
-        if let Some(month) = account.months.get_mut(&now) {
-            month.waived = month.waived.min(still_waived);
-        }
-        account.budget = budget;
-        account.warned_at = None;
-    });
+        .and_then(Budget::hard_limit)
+        .unwrap_or(Nanos(i64::MAX));
+    let room = limit
+        .saturating_sub(spent(state, project, now))
+        .max(Nanos(0));
+    waiver::take_back(state, project, Cause::Budget, room);
+    let mut account = account::get_or_default(state, project);
+    // A new budget does not apply to months that have ended.
+    let thresholds = budget.as_ref().map(|budget| budget.thresholds.clone());
+    for month in first.through(now).filter(|month| *month < now) {
+        account.months.entry(month).or_default().reached = thresholds.clone().unwrap_or_default();
+    }
+    account.budget = budget;
+    account.warned_at = None;
+    state.accounts.put(account);
+    review(state, project);
     Ok(Outcome::Done)
-}
-
-/// Returns what a new budget still keeps off the current month's bill. Otherwise a tenant could
-/// compute for free by reaching and raising a limit in turn.
-fn past_limit(state: &State, project: ProjectId, budget: &Budget) -> Option<Nanos> {
-    let month = UtcMonth::containing(state.time);
-    let stop = budget
-        .thresholds
-        .iter()
-        .find(|threshold| threshold.action == Action::Stop)?;
-    let waived = state.accounts.get(&project)?.months.get(&month)?.waived;
-    let used = spent(state, project, month).saturating_add(waived);
-    Some(used.saturating_sub(budget.amount(*stop)).max(Nanos(0)))
 }
 
 pub(crate) fn note_set(state: &State, project: ProjectId, budget: Option<Budget>) -> Note {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use nube_billing::invoice::is_billable;
 use nube_billing::price::MINIMUM_SECONDS_MAX;
-use nube_billing::statement::{Item, Meter};
+use nube_billing::statement::{Charge, Item};
 use nube_billing::{Subject, UsageInterval, UtcMonth};
 use nube_types::{ProjectId, TimestampMs};
 
@@ -20,6 +20,7 @@ use crate::cluster::event::Note;
 use crate::cluster::node::Node;
 use crate::cluster::{clock, version};
 use crate::command::Command;
+use crate::identity::child;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 
@@ -144,7 +145,7 @@ pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
 
 /// Returns every project's charges, from one pass over the ledger.
 pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Item>> {
-    let new_meter = |project| Meter::new(&state.prices, project, month, state.time);
+    let new_meter = |project| ledger::new_meter(state, &state.prices, project, month, state.time);
     let mut meters = BTreeMap::new();
     let mut intervals = state.usage.iter().peekable();
     // A subject's intervals are adjacent, so the meter is looked up once for each such stretch.
@@ -179,6 +180,14 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
     let mut entry = empty_entry(after);
     let mut weight = 0;
     let mut statements = statements(state, month);
+    let is_child = |project: &ProjectId, _: &mut _| child::parent_of(state, *project).is_some();
+    for (project, items) in Vec::from_iter(statements.extract_if(.., is_child)) {
+        let line = invoice::child_line(state, project, &items);
+        statements
+            .entry(child::payer(state, project))
+            .or_default()
+            .extend(line);
+    }
     for &account::Account { project, .. } in state.accounts.iter() {
         let charges = account::charge::in_month(state, project, month);
         statements
@@ -237,6 +246,16 @@ pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcom
     for (project, items) in &command.statements {
         let credit = account::get_or_default(state, *project).credit;
         invoice::issue(state, (*project, month), items, credit, None);
+        for item in items {
+            if let Charge::Child { project: child, .. } = item.charge {
+                state.children.update(&(*project, child), |child| {
+                    child.invoiced = child.invoiced.saturating_add(item.exact);
+                });
+            }
+        }
+    }
+    if command.is_last {
+        child::forget_invoiced(state, month);
     }
     let last = command.statements.keys().next_back().copied();
     let closing = match command.is_last {

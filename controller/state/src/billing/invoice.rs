@@ -182,6 +182,16 @@ fn subtract_credit(credit: Credit, used: Credit) -> Credit {
     }
 }
 
+/// Sums a child's charges up for its parent's invoice, unless there are none.
+pub fn child_line(state: &State, project: ProjectId, items: &[Item]) -> Option<Item> {
+    let name = account::project_name(state, project);
+    let exact = nube_billing::statement::net(items);
+    (exact.0 > 0).then_some(Item {
+        charge: Charge::Child { project, name },
+        exact,
+    })
+}
+
 /// Returns the invoice of an open month as it stands, or `None` for other months.
 pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Document> {
     if month > UtcMonth::containing(state.time) {
@@ -193,6 +203,10 @@ pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Docum
     for open_month in books::first_uninvoiced(state, project).through(month) {
         let mut document = blank(state, project, open_month);
         let mut items = Ledger::live(state, project).items(open_month);
+        for child in crate::identity::child::billed_to(state, project) {
+            let charges = Ledger::live(state, child.project).items(open_month);
+            items.extend(child_line(state, child.project, &charges));
+        }
         items.extend_from_slice(account::charge::in_month(state, project, open_month));
         fill(state, &mut document, &items, credit);
         credit = subtract_credit(credit, document.credit_used());

@@ -15,6 +15,7 @@ use crate::billing::invoice::{self, Invoice};
 use crate::billing::traffic::TrafficUsage;
 use crate::billing::{books, budget, usage};
 use crate::cluster::version;
+use crate::identity::child;
 use crate::label::history::PastLabels;
 use crate::state::State;
 use crate::table::Record;
@@ -312,7 +313,8 @@ impl<'a> Ledger<'a> {
     /// Computes the month's charges from every row, without the running totals.
     pub fn recount(self, month: UtcMonth) -> Vec<Item> {
         let meter = self.meter(&self.state.prices, month, self.state.time, None);
-        if month >= books::first_uninvoiced(self.state, self.project) {
+        let is_child = child::parent_of(self.state, self.project).is_some();
+        if is_child || month >= books::first_uninvoiced(self.state, self.project) {
             return finish(self.state, self.project, month, meter);
         }
         // An invoiced month no longer has a budget record, so its invoice shows what was waived.
@@ -380,7 +382,7 @@ impl<'a> Ledger<'a> {
         as_of: TimestampMs,
         version: Option<u32>,
     ) -> Meter<'a> {
-        let mut meter = Meter::new(book, self.project, month, as_of);
+        let mut meter = new_meter(self.state, book, self.project, month, as_of);
         for interval in self.intervals() {
             meter.add(interval);
         }
@@ -391,6 +393,20 @@ impl<'a> Ledger<'a> {
     }
 }
 
+/// A child gets its parent's discount. It gets no free units, which a tenant could multiply.
+pub(crate) fn new_meter<'a>(
+    state: &State,
+    book: &'a PriceBook,
+    project: ProjectId,
+    month: UtcMonth,
+    as_of: TimestampMs,
+) -> Meter<'a> {
+    match child::parent_of(state, project) {
+        Some(parent) => Meter::new(book, parent, month, as_of).without_free_units(),
+        None => Meter::new(book, project, month, as_of),
+    }
+}
+
 /// Returns the metered items of an uninvoiced month, and what a spending limit has waived of them.
 pub(crate) fn finish(
     state: &State,
@@ -398,7 +414,7 @@ pub(crate) fn finish(
     month: UtcMonth,
     meter: Meter<'_>,
 ) -> Vec<Item> {
-    with_waived(meter, budget::waived(state, project, month))
+    with_waived(meter, budget::waiver::total(state, project, month))
 }
 
 fn with_waived(meter: Meter<'_>, waived: Nanos) -> Vec<Item> {

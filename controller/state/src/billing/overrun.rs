@@ -66,7 +66,7 @@ fn extend(state: &mut State, instance: &Instance, duration_ms: u64) {
 pub(crate) fn begin(state: &mut State, instance: &Instance, why: EndReason) {
     if !follows_reports(state, instance) {
         trust::end_run(state, instance, why);
-    } else if instance.desired == DesiredState::Running {
+    } else if instance.desired == DesiredState::Running && !instance.is_held_asleep() {
         extend(state, instance, STOP_GRACE_MS);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
     let id = instance.id;
     let time = state.time;
     let index = state.index;
-    if instance.is_asleep() {
+    if instance.is_asleep() || instance.is_held_asleep() {
         return;
     }
     let mut kind = TransitionKind::Started;

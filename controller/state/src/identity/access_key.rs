@@ -106,7 +106,7 @@ pub fn permissions(state: &State, key: &AccessKey) -> Option<AccessRole> {
         return None;
     }
     let principal = state.principals.get(&key.principal)?;
-    let role = principal.permissions_at(key.project)?;
+    let role = principal.permissions_at(state, key.project)?;
     Some(role.min(key.role))
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     if let Some(id) = command.project {
         project::find(state, id)?;
     }
-    let held_role = principal.permissions_at(command.project);
+    let held_role = principal.permissions_at(state, command.project);
     if !command.role.is_legal(command.project) || held_role.is_none_or(|role| role < command.role) {
         return Err(Refusal::RoleMissing {
             name: principal.name.clone(),

@@ -5,7 +5,7 @@ use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
 use nube_types::{AccessKeyId, PrincipalId, ProjectId, TimestampMs};
 
 use crate::cluster::event::Note;
-use crate::identity::{person, principal, project};
+use crate::identity::{child, person, principal, project};
 use crate::site::mail::{self, Topic};
 use crate::table::Record;
 use crate::{AccessRole, Kind, Outcome, Refusal, State, resource};
@@ -63,7 +63,7 @@ impl Invitation {
             let role = state
                 .principals
                 .get(&id)
-                .and_then(|principal| principal.permissions_at(scope));
+                .and_then(|principal| principal.permissions_at(state, scope));
             role == Some(AccessRole::Admin) && !person::is_removed_by_provider(state, id)
         };
         !self.is_closed
@@ -110,6 +110,10 @@ pub(crate) fn invite(state: &mut State, command: &Invite) -> Result<Outcome, Ref
     resource::check_room("invitations in 7 days", count, INVITATIONS_PER_PROJECT_MAX)?;
     if state.invitations.get(&command.key).is_some() {
         return Err(Refusal::IdTaken(id.to_string()));
+    }
+    if let Some(parent) = scope.and_then(|project| child::parent_of(state, project)) {
+        child::parent::check_invitations(state, parent, 1)?;
+        child::parent::count_invitation(state, parent);
     }
     for other in others {
         if other.expires_at <= now {

@@ -123,11 +123,16 @@ impl Principal {
         bound.map(|binding| binding.role)
     }
 
-    /// The effective role in a scope: a cluster admin is an admin everywhere.
-    pub fn permissions_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
-        match self.role_at(None) {
-            Some(AccessRole::Admin) => Some(AccessRole::Admin),
-            _ => self.role_at(project),
+    /// The effective role in a scope: a cluster admin is an admin everywhere, and a parent's admin
+    /// in its children.
+    pub fn permissions_at(&self, state: &State, project: Option<ProjectId>) -> Option<AccessRole> {
+        let parent = project.and_then(|project| crate::identity::child::parent_of(state, project));
+        match [None, parent]
+            .map(|scope| self.role_at(scope))
+            .contains(&Some(AccessRole::Admin))
+        {
+            true => Some(AccessRole::Admin),
+            false => self.role_at(project),
         }
     }
 }
@@ -194,15 +199,19 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
 
 /// The addresses of the people who administer a project, or the cluster.
 pub fn admin_addresses(state: &State, scope: Option<ProjectId>) -> Vec<String> {
+    addresses(state, scope, AccessRole::Admin)
+}
+
+/// The addresses of the people who have at least this role of their own in a scope.
+pub fn addresses(state: &State, scope: Option<ProjectId>, role: AccessRole) -> Vec<String> {
     let candidates = match scope {
         Some(project) => Vec::from_iter(of_project(state, project)),
         None => Vec::from_iter(state.principals.iter()),
     };
-    let admins = candidates
+    candidates
         .into_iter()
-        .filter(|principal| principal.role_at(scope) == Some(AccessRole::Admin));
-    admins
-        .filter_map(|admin| state.people.get(&admin.id))
+        .filter(|principal| principal.role_at(scope) >= Some(role))
+        .filter_map(|principal| state.people.get(&principal.id))
         .filter(|person| {
             !person.email.is_empty()
                 && !crate::identity::person::is_removed_by_provider(state, person.id)

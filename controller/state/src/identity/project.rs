@@ -5,15 +5,18 @@
 pub mod closure;
 pub(crate) mod command;
 pub mod contents;
+mod quota;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::PROJECTS_MAX;
 use nube_types::{Mib, Name, OperationId, ProjectId, TimestampMs};
 
+pub use self::quota::Quota;
 use crate::cluster::version;
 use crate::command::{CreateProject, SetProjectIsolation};
 use crate::compute::instance_type::InstanceType;
 use crate::compute::isolation::Isolation;
+use crate::identity::child::{self, parent};
 use crate::network::{network, security_group};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
@@ -21,84 +24,6 @@ use crate::state::State;
 use crate::storage::image::{self, Image};
 use crate::storage::upload::Upload;
 use crate::table::Record;
-
-/// The most that may exist at once. `u64::MAX` is no limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Quota {
-    /// Instances that are not deleted, in any state.
-    #[n(0)]
-    pub instances: u64,
-    /// The sum over those instances.
-    #[n(1)]
-    pub vcpus: u64,
-    /// The sum over those instances.
-    #[n(2)]
-    pub memory_mib: u64,
-    /// The sum over those instances, volumes and the stored size of backups.
-    #[n(3)]
-    pub disk_mib: u64,
-    #[n(4)]
-    pub ssh_keys: u64,
-    #[n(5)]
-    pub images: u64,
-    /// Elastic addresses. `None` in records of the first version; see [`Quota::addresses_max`].
-    #[n(6)]
-    pub addresses: Option<u64>,
-    /// Image files, kept files and pending uploads. For `None`, see [`Quota::image_mib_max`].
-    #[n(7)]
-    pub image_mib: Option<u64>,
-    /// For `None`, see [`Quota::exposed_ports_max`].
-    #[n(8)]
-    pub exposed_ports: Option<u64>,
-}
-
-impl Quota {
-    /// The quota of the default project, which belongs to the cluster's owner.
-    pub const UNLIMITED: Self = Self {
-        instances: u64::MAX,
-        vcpus: u64::MAX,
-        memory_mib: u64::MAX,
-        disk_mib: u64::MAX,
-        ssh_keys: u64::MAX,
-        images: u64::MAX,
-        addresses: None,
-        image_mib: None,
-        exposed_ports: None,
-    };
-    /// The quota of a project that is created without one. It suits a small team.
-    pub const DEFAULT: Self = Self {
-        instances: 50,
-        vcpus: 100,
-        memory_mib: 256 * 1024,
-        disk_mib: 2 * 1024 * 1024,
-        ssh_keys: 100,
-        images: 50,
-        addresses: None,
-        image_mib: None,
-        exposed_ports: None,
-    };
-
-    /// Defaults to five, as in EC2, or to no limit if instances are unlimited.
-    pub fn addresses_max(&self) -> u64 {
-        let unlimited = self.instances == u64::MAX;
-        self.addresses
-            .unwrap_or(if unlimited { u64::MAX } else { 5 })
-    }
-
-    /// Defaults to 20, or to no limit if instances are unlimited.
-    pub fn exposed_ports_max(&self) -> u64 {
-        let unlimited = self.instances == u64::MAX;
-        self.exposed_ports
-            .unwrap_or(if unlimited { u64::MAX } else { 20 })
-    }
-
-    /// Defaults to 20 GiB, or to no limit if instances are unlimited.
-    pub fn image_mib_max(&self) -> u64 {
-        let unlimited = self.instances == u64::MAX;
-        let default = if unlimited { u64::MAX } else { 20 * 1024 };
-        self.image_mib.unwrap_or(default)
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Project {
@@ -222,6 +147,35 @@ impl QuotaRow {
     }
 }
 
+/// A parent's quota has to cover its own use and its children's whole quotas.
+fn use_with_children(state: &State, project: ProjectId) -> ProjectUse {
+    let delegated = parent::delegated(state, project);
+    state.project_use(project).plus(ProjectUse {
+        instances: delegated.instances,
+        vcpus: delegated.vcpus,
+        memory_mib: delegated.memory_mib,
+        disk_mib: delegated.disk_mib,
+    })
+}
+
+/// Returns how much of its quota the project uses or has given to its children.
+pub fn used(state: &State, project: &Project) -> Quota {
+    let id = project.id;
+    let counted = state.project_use(id);
+    let own = Quota {
+        instances: counted.instances,
+        vcpus: counted.vcpus,
+        memory_mib: counted.memory_mib,
+        disk_mib: counted.disk_mib,
+        ssh_keys: state.ssh_keys.taken(id).records,
+        images: image::of_project(state, id).count() as u64,
+        addresses: Some(state.addresses.taken(id).records),
+        image_mib: Some(crate::storage::upload::bytes(state, project).div_ceil(1024 * 1024)),
+        exposed_ports: Some(state.exposed_ports.taken(id).records),
+    };
+    own.plus(&parent::delegated(state, id))
+}
+
 /// The quota rows for `count` more instances of a size.
 pub fn quota_rows(
     state: &State,
@@ -233,7 +187,7 @@ pub fn quota_rows(
         .projects
         .get(&project)
         .map_or(Quota::UNLIMITED, |project| project.quota);
-    let used = state.project_use(project);
+    let used = use_with_children(state, project);
     let row = |resource, limit, used, per_instance: u64| QuotaRow {
         resource,
         limit,
@@ -275,8 +229,9 @@ pub(crate) fn check_one_more(
     project: ProjectId,
     resource: &'static str,
     used: u64,
-    limit: impl FnOnce(&Quota) -> u64,
+    limit: impl Fn(&Quota) -> u64,
 ) -> Result<(), Refusal> {
+    let used = used + limit(&parent::delegated(state, project));
     let limit = limit(&find(state, project)?.quota);
     check(&[QuotaRow {
         resource,
@@ -291,7 +246,7 @@ pub(crate) fn check_disk(state: &State, project: ProjectId, more: Mib) -> Result
     let row = QuotaRow {
         resource: "disk_mib",
         limit: find(state, project)?.quota.disk_mib,
-        used: state.project_use(project).disk_mib,
+        used: use_with_children(state, project).disk_mib,
         asked: more.0,
     };
     if more.0 == 0 { Ok(()) } else { check(&[row]) }
@@ -357,6 +312,7 @@ pub(crate) fn set_quota(
     quota: Quota,
 ) -> Result<Outcome, Refusal> {
     let mut changed = find(state, project)?.clone();
+    parent::change_quota(state, project, &quota)?;
     changed.quota = quota;
     changed.revision = state.index;
     state.projects.put(changed);
@@ -374,10 +330,23 @@ pub(crate) fn set_isolation(
         true => changed.isolation_min_binding = min,
         false => changed.isolation_min = min,
     }
+    let children = child::living(state, command.project).map(|child| child.project);
+    for child in Vec::from_iter(children) {
+        bind_isolation(state, child, changed.isolation());
+    }
     changed.revision = state.index;
     state.projects.put(changed);
     state.placement_revision = state.index;
     Ok(Outcome::Project(command.project))
+}
+
+/// Binds a child to its parent's minimum isolation.
+pub(crate) fn bind_isolation(state: &mut State, child: ProjectId, min: Isolation) {
+    let index = state.index;
+    state.projects.update(&child, |child| {
+        child.isolation_min_binding = Some(min).filter(|min| *min != Isolation::None);
+        child.revision = index;
+    });
 }
 
 /// Refuses the deletion of a project that has to stay, whatever it holds.
@@ -415,7 +384,9 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         let count = table.taken(id).records.saturating_sub(spare_count as u64);
         (count > 0).then(|| (table_name.replace('_', " "), count))
     });
-    if let Some((what, count)) = first_in_use {
+    let children = child::living(state, id).count() as u64;
+    let with_children = (children > 0).then(|| ("projects".to_owned(), children));
+    if let Some((what, count)) = first_in_use.or(with_children) {
         let with_names = contents::refusal(state, id, &project.name);
         return Err(with_names.unwrap_or(Refusal::NotEmpty {
             kind: Kind::Project,
@@ -438,6 +409,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     crate::identity::principal::forget_project(state, id);
     crate::identity::access_key::forget_project(state, id);
     crate::billing::account::forget_project(state, &project, admins);
+    child::forget_project(state, &project);
     crate::site::webhook::forget_project(state, id);
     crate::identity::invitation::forget_project(state, id);
     crate::billing::ledger::keep_description(state, nube_billing::Subject::Kept(id));

@@ -104,6 +104,11 @@ pub enum Topic {
     /// The operator has changed the credit by this amount.
     #[n(11)]
     Credit(#[n(0)] Nanos),
+    #[n(12)]
+    Ending(#[n(0)] crate::identity::child::end::Ending),
+    /// A limit or a suspension of its parent has halted a child's instances.
+    #[n(13)]
+    ParentLimit,
 }
 
 /// A limit is about to stop a project's instances.

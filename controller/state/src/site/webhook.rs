@@ -80,6 +80,14 @@ pub enum Notice {
     Test,
     #[n(4)]
     Problems(#[n(0)] crate::cluster::problem::Bulletin),
+    /// A child has reached the spending limit that its parent has set.
+    #[n(5)]
+    ChildLimit {
+        #[n(0)]
+        month: UtcMonth,
+        #[n(1)]
+        limit: Nanos,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

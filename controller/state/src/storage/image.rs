@@ -160,6 +160,9 @@ pub struct Image {
     /// Its owner has deleted it. It stays for the other projects that use it, and they pay.
     #[cbor(n(7), skip_if = "std::ops::Not::not")]
     pub deleted: bool,
+    /// The owner's children may launch from it.
+    #[cbor(n(8), skip_if = "std::ops::Not::not")]
+    pub for_children: bool,
 }
 
 impl Record for Image {
@@ -315,6 +318,7 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
         revision: state.index,
         spec: command.clone(),
         public: false,
+        for_children: false,
         shares: Vec::new(),
         edition,
         deleted: false,
@@ -428,6 +432,7 @@ fn remove(state: &mut State, id: ImageId) {
     if let Some(image) = take(state, id) {
         let image = Image {
             public: false,
+            for_children: false,
             shares: Vec::new(),
             deleted: true,
             ..image

@@ -163,7 +163,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
         project::check(&[QuotaRow {
             resource: "image_mib",
             limit: project.quota.image_mib_max(),
-            used: mib(bytes(state, &project)),
+            used: project::used(state, &project).image_mib_max(),
             asked: mib(command.file.size_bytes),
         }])?;
     }

@@ -125,6 +125,7 @@ pub fn image(id: ImageId, text: &str) -> RegisterImage {
 /// Shares an image with a project, or publishes it. Withdrawing applies to all versions.
 pub fn offer(id: ImageId, with: Option<&str>, offered: bool) -> Command {
     Command::OfferImage(OfferImage {
+        to_children: false,
         project: PROJECT,
         image: id,
         with: with.map(name),

@@ -318,6 +318,11 @@ pub const BANDWIDTH_MBIT_MAX: u32 = 100_000;
 
 /// Invitations of one project that have not expired, also used ones. Each can send a mail to anyone.
 pub const INVITATIONS_PER_PROJECT_MAX: usize = 50;
+/// A parent's hard limit halts all of its children in one log entry.
+pub const CHILDREN_PER_PROJECT_MAX: u32 = 2_000;
+/// A deleted child keeps its usage in memory until it is invoiced. With those, a parent may have this
+/// many times the children that the operator allows.
+pub const DELETED_CHILDREN_FACTOR: u32 = 4;
 /// A further login ends the person's oldest. Each login rewrites the list.
 pub const LOGINS_PER_PERSON_MAX: usize = 32;
 /// Warnings mailed for one project in a day. A tenant can cause them at will.

@@ -138,6 +138,7 @@ impl History {
             with: None,
             offered: true,
             all_versions: false,
+            to_children: false,
         }))
     }
 

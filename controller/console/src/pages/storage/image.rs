@@ -57,7 +57,9 @@ pub fn choices(images: &[Image]) -> Vec<Choice> {
     let choice = |(name, mut kinds): (&str, Vec<&str>)| {
         kinds.sort_unstable();
         kinds.dedup();
-        Choice::plain(name).detail(kinds.join(" or "))
+        Choice::plain(name)
+            .detail(kinds.join(" or "))
+            .with_system_mark()
     };
     kinds.into_iter().map(choice).collect()
 }
@@ -185,6 +187,7 @@ async fn share(visit: Visit, shared: bool) -> Result<Done> {
         image: visit.parameter("id"),
         project: visit.get("project"),
         shared,
+        children: false,
     };
     let image = visit.client.call("share image", request).await?;
     let verb = if shared { "Shared" } else { "No longer shared" };

@@ -45,12 +45,20 @@ pub fn verify(
     let is_own = |project| only.is_none_or(|only| only == project);
     // The hash chain links the invoices of all projects, so every invoice must be read.
     let mut chain = invoice::Chain::default();
+    let mut with_children = Vec::new();
     for invoice in reader.invoices(None, None, 0) {
         let invoice = invoice?;
         if !chain.link(&invoice) && is_own(invoice.document.project) {
             let text = format!("the hash chain breaks at {}", invoice.document.number);
             result.findings.push(text);
         }
+        let document = invoice.document;
+        if is_own(document.project) && document.children().next().is_some() {
+            with_children.push(document);
+        }
+    }
+    for document in with_children {
+        verify_children(reader, &document, &mut result)?;
     }
     // Check each project's ledger against its own transitions, traffic and invoices.
     let projects = reader.projects(only, TimestampMs(0)).into_iter();
@@ -141,4 +149,23 @@ fn verify_invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
             result.findings.push(text);
         }
     }
+}
+
+/// Checks that each child's line equals the usage in that child's ledger.
+fn verify_children(
+    reader: &mut Reader<'_>,
+    document: &nube_billing::invoice::Document,
+    result: &mut v1::BillVerification,
+) -> Result<(), Status> {
+    let month = document.month;
+    for (child, billed) in document.children() {
+        let items = reader.ledger(child, month.start(), |ledger| ledger.recount(month))?;
+        if nube_billing::statement::net(&items) != billed {
+            result.findings.push(format!(
+                "{} differs from the usage of {child}",
+                document.number
+            ));
+        }
+    }
+    Ok(())
 }

@@ -1,10 +1,12 @@
 //! Finds, lists and exports invoices and drafts.
 
 use nube_billing::invoice::InvoiceNumber;
+use nube_billing::statement::Charge;
 use nube_billing::{UsageInterval, UtcMonth};
 use nube_proto::v1;
 use nube_state::billing::invoice::{self, Invoice};
 use nube_state::billing::ledger::{self, Ledger};
+use nube_state::identity::child;
 use nube_state::{Kind, State, TrafficUsage};
 use nube_types::ProjectId;
 use nube_types::limits::MESSAGE_BYTES_MAX;
@@ -18,6 +20,8 @@ use crate::wire::{field, page, status};
 
 /// A page is about 1.5 MiB, well below the limit of one message.
 const EXPORT_ROWS_PER_PAGE: usize = 10_000;
+/// An export numbers its project's rows from 0, and each child's from the next multiple of this.
+const POSITIONS_PER_PROJECT: usize = 1 << 40;
 
 pub fn number(text: &str) -> Result<InvoiceNumber, Status> {
     let bad = |_| status::invalid("number", "an invoice number such as INV-000042");
@@ -77,6 +81,9 @@ fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -
     let used = ledger::projects(state, ProjectId(start)).take_while(is_wanted);
     let projects = std::collections::BTreeSet::from_iter(used.chain(charged.take_while(is_wanted)))
         .into_iter();
+    // A child's usage is on its parent's draft.
+    let projects = projects
+        .filter(move |project| only.is_some() || child::parent_of(state, *project).is_none());
     let drafts = projects.filter_map(move |project| invoice::draft(state, project, month));
     let drafts = drafts.filter(|draft| !draft.lines.is_empty());
     Box::new(drafts.map(|draft| Ok((draft.project.0, convert::draft(&draft)))))
@@ -142,16 +149,45 @@ pub fn export(
         );
         return Err(status::precondition("CREDIT_NOTE", text));
     }
-    let skipped = page::after(&request.page_token)?.unwrap_or(0);
-    let page = |ledger: Ledger<'_>| usage(ledger, &invoice, skipped);
-    reader.ledger(document.project, document.month.start(), page)
+    // The rows of a sealed month are fixed, so a page token is just a position.
+    let position: usize = page::after(&request.page_token)?.unwrap_or(0);
+    let project_number = position / POSITIONS_PER_PROJECT;
+    let skipped = position % POSITIONS_PER_PROJECT;
+    let children = document.children().map(|(child, _)| child);
+    let projects = Vec::from_iter(std::iter::once(document.project).chain(children));
+    let project = projects.get(project_number);
+    let project = *project.ok_or_else(|| status::invalid("page_token", "not of this invoice"))?;
+    let month = document.month;
+    let (rows, has_more) = reader.ledger(project, month.start(), |ledger| {
+        usage(ledger, month, skipped)
+    })?;
+    let next_position = match has_more {
+        true => position + EXPORT_ROWS_PER_PAGE,
+        false => (project_number + 1) * POSITIONS_PER_PROJECT,
+    };
+    let mut response = v1::InvoiceUsage::default();
+    if next_position / POSITIONS_PER_PROJECT < projects.len() {
+        response.next_page_token = page::encode(&next_position);
+    }
+    if project != document.project {
+        response.children.push(rows);
+        return Ok(response);
+    }
+    let state = reader.state;
+    let version = |version| billing::price_version(state, version, Some(project));
+    Ok(v1::InvoiceUsage {
+        invoice: Some(convert::issued(state, &invoice)),
+        prices: state.prices.during(month).iter().map(version).collect(),
+        intervals: rows.intervals,
+        traffic: rows.traffic,
+        ..response
+    })
 }
 
-/// Returns one page of an invoice's usage: all intervals first, and then the traffic rows.
-/// The rows of a sealed month are fixed, so the page token is just the number of `skipped` rows.
-fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUsage {
+/// Returns one page of a project's usage, and whether more follows. All intervals come first, and
+/// then the traffic rows.
+fn usage(ledger: Ledger<'_>, month: UtcMonth, skipped: usize) -> (v1::ChildUsage, bool) {
     let state = ledger.state;
-    let month = invoice.document.month;
     let overlaps = |interval: &&UsageInterval| {
         interval.start < month.end() && interval.end.is_none_or(|end| end >= month.start())
     };
@@ -174,15 +210,13 @@ fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUs
         bytes_out: row.bytes_out,
     };
     let runs = intervals.iter().take(end).skip(skipped);
-    let version = |version| billing::price_version(state, version, Some(ledger.project));
-    v1::InvoiceUsage {
-        invoice: Some(convert::issued(state, invoice)),
-        prices: state.prices.during(month).iter().map(version).collect(),
+    let mut items = ledger.recount(month).into_iter();
+    let waiver = items.find(|item| item.charge == Charge::SpendingLimit);
+    let page = v1::ChildUsage {
+        project_id: ledger.project.to_string(),
+        waived_nanos: waiver.map_or(0, |item| -item.exact.0),
         intervals: runs.map(|run| billing::interval(state, run)).collect(),
         traffic: rows.map(row).collect(),
-        next_page_token: match end < intervals.len() + traffic.len() {
-            true => page::encode(&end),
-            false => String::new(),
-        },
-    }
+    };
+    (page, end < intervals.len() + traffic.len())
 }

@@ -83,7 +83,10 @@ fn image<'a>(
     recorded_image: Option<&'a Image>,
     held: &HeldInstance,
 ) -> Option<&'a Image> {
-    let others = state.images.iter().filter(|image| image.is_for(project));
+    let others = state
+        .images
+        .iter()
+        .filter(|image| image.is_for(state, project));
     recorded_image
         .into_iter()
         .chain(others)

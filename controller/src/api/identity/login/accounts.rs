@@ -34,7 +34,7 @@ pub fn with_email(secret: &Secret, state: &State, email: &str) -> Vec<Person> {
 /// Returns the ID of the account that accepting the invitation would create.
 pub fn invited(secret: &Secret, state: &State, invite: &Invite, email: &str) -> PrincipalId {
     let own_id = secret.person("", email);
-    let role = |id| state.principals.get(&id)?.permissions_at(None);
+    let role = |id| state.principals.get(&id)?.permissions_at(state, None);
     let is_proven = invite.is_mailed
         || invite
             .sender

@@ -4,6 +4,7 @@ use nube_present::text::cents;
 use nube_proto::v1;
 use nube_state::billing::{account, invoice};
 use nube_state::command::CloseProject;
+use nube_state::identity::child;
 use nube_state::identity::project::{closure, contents};
 use nube_state::{Command, Instance, Outcome, State};
 use nube_types::{Nanos, OperationId, ProjectId};
@@ -11,6 +12,7 @@ use tonic::Status;
 
 use crate::api::billing::budget::balance;
 use crate::api::warning;
+use crate::auth::Caller;
 use crate::wire::{convert, status};
 
 const NAMES_PER_KIND_MAX: usize = 20;
@@ -37,9 +39,15 @@ pub fn contents(state: &State, project: ProjectId) -> v1::ProjectContents {
 
 pub fn command(
     state: &State,
-    project: ProjectId,
+    caller: &Caller,
     request: &v1::CloseProjectRequest,
 ) -> Result<Command, Status> {
+    let project = caller.project;
+    if child::parent_of(state, project).is_some_and(|parent| !caller.administers(state, parent)) {
+        return Err(status::forbidden(
+            "only an admin of its parent can close a child project",
+        ));
+    }
     let name = account::project_name(state, project);
     if request.name != name {
         let rule = format!("enter `{name}` to confirm that this project is deleted");

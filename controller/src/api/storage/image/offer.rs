@@ -17,6 +17,8 @@ pub(super) struct Offer<'a> {
     pub with: Option<Name>,
     /// False withdraws the offer.
     pub offered: bool,
+    /// The offer is for the project's children, instead of what `with` says.
+    pub to_children: bool,
 }
 
 /// Shares the named version, or the newest. Withdrawing by plain name applies to all versions, so
@@ -35,6 +37,7 @@ pub(super) async fn change<T: Sync>(
             image: image.id,
             with: offer.with.clone(),
             offered: offer.offered,
+            to_children: offer.to_children,
             all_versions: !offer.offered && !names_version(offer.image),
         }))
     };

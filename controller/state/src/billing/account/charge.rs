@@ -8,7 +8,6 @@ use nube_types::{Nanos, ProjectId};
 
 use crate::billing::budget;
 use crate::cluster::event::Note;
-use crate::identity::project;
 use crate::{Outcome, Refusal, State, resource};
 
 /// Returns the project's one-off charges in a month.
@@ -27,7 +26,7 @@ pub(crate) fn set(
     description: String,
     exact: Nanos,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, project)?;
+    super::check_invoiced(state, project)?;
     party::check_text("description", &description).map_err(super::broken)?;
     if description.is_empty() {
         return Err(Refusal::invalid(

@@ -10,11 +10,18 @@ use crate::network::{nat_gateway, prefix_list};
 use crate::outcome::Refusal;
 use crate::state::State;
 
+/// Returns the operator's reason if the project or its parent is suspended.
+pub fn reason(state: &State, project: ProjectId) -> Option<&str> {
+    let account = state.accounts.get(&project)?;
+    account
+        .suspension
+        .as_deref()
+        .or_else(|| reason(state, account.parent?))
+}
+
 /// Refuses a command that a suspended project may not send.
 pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Refusal> {
-    let account = state.accounts.get(&project);
-    let is_suspended = account.is_some_and(|account| account.suspension.is_some());
-    match is_suspended && !is_allowed(state, command) {
+    match reason(state, project).is_some() && !is_allowed(state, command) {
         true => budget::check_limit(state, project),
         false => Ok(()),
     }
@@ -68,6 +75,9 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         | UpdateInstance(..)
         | UpdateScalingGroup(..)
         | UpdateVolume(..) => true,
+
+        // A later end keeps a suspended class from being deleted.
+        UpdateChild(..) => true,
 
         RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,
 

@@ -68,7 +68,9 @@ pub(crate) fn obstacle(state: &State, month: UtcMonth) -> Option<String> {
     if state.time.since_ms(month.end()) > ADDRESS_WAIT_MS {
         return None;
     }
-    let mut billed = ledger::projects(state, ProjectId(0));
+    let users = ledger::projects(state, ProjectId(0));
+    let payers = users.map(|project| crate::identity::child::payer(state, project));
+    let mut billed = std::collections::BTreeSet::from_iter(payers).into_iter();
     let exists = |project: ProjectId| state.projects.get(&project).is_some();
     let is_owing = |project| budget::spent(state, project, month).0 > 0;
     billed

@@ -187,7 +187,7 @@ pub(super) fn meter(
     as_of: TimestampMs,
 ) -> Meter<'_> {
     let totals = &state.derived.totals;
-    let mut meter = Meter::new(&state.prices, project, month, as_of);
+    let mut meter = super::new_meter(state, &state.prices, project, month, as_of);
     for (key @ (_, (_, resource, version)), quantity) in totals.of_month(project, month) {
         let excess = i64::try_from(get(&totals.excess, key)).unwrap_or(i64::MAX);
         meter.add_sum(resource, *version, narrow(*quantity), excess);

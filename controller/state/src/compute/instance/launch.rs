@@ -228,13 +228,14 @@ pub(crate) fn check_image_and_type(
     let image = state
         .images
         .get(&command.image)
-        .filter(|image| is_own_disk || image.is_for(command.project))
+        .filter(|image| is_own_disk || image.is_for(state, command.project))
         .ok_or_else(|| absent(Kind::Image, command.image.to_string()))?;
     let size = state
         .instance_types
         .get(&command.instance_type)
         .ok_or_else(|| absent(Kind::InstanceType, command.instance_type.clone()))?;
     instance_type::check(state, size, image)?;
+    crate::identity::child::limits::check_type(state, command.project, &size.name)?;
     let requested_disk = command.options.and_then(|options| options.disk);
     let size = InstanceType {
         disk: resize::disk_of(size, image).max(requested_disk.unwrap_or_default()),

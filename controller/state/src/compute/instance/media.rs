@@ -281,7 +281,7 @@ fn medium(
     let record = state
         .images
         .get(&image)
-        .filter(|image| image.is_for(instance.project));
+        .filter(|image| image.is_for(state, instance.project));
     let record = record.ok_or_else(|| resource::absent::<Image>(&image))?;
     check(record, instance)
         .map_err(|rule| Refusal::invalid("image", format!("`{}` {rule}", record.name())))?;

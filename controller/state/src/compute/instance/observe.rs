@@ -244,7 +244,8 @@ fn expire_on_shutdown(state: &State, instance: &mut Instance, observed: &Observe
 fn is_up(state: &State, instance: &Instance) -> bool {
     let is_billed_running =
         instance.is_metered(state) && state.overruns.get(&instance.id).is_none();
-    is_billed_running || instance.is_paused() || instance.is_billed_asleep()
+    let is_held = instance.is_held_asleep() && instance.state == InstanceState::Running;
+    is_billed_running || instance.is_paused() || instance.is_billed_asleep() || is_held
 }
 
 /// Returns whether the instance was started again, and its host has not reported progress since.

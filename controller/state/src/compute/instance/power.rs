@@ -4,11 +4,13 @@
 use nube_billing::EndReason;
 
 use super::sleep::{self, Request};
+use crate::billing::account::suspension;
 use crate::billing::{budget, ledger, overrun};
 use crate::cluster::operation::moves;
 use crate::cluster::{trust, version};
 use crate::command::{ChangeInstance, PowerAction};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::identity::child::{self, Child};
 use crate::network::{address, load_balancer};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
@@ -98,11 +100,14 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
 /// alone, so that it keeps that reason.
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
     if !instance.keeps_disks() || !trust::is_stranded(state, &instance) {
-        let reason =
-            match crate::billing::account::get_or_default(state, instance.project).suspension {
-                Some(_) => Reason::Suspended,
-                None => Reason::SpendingLimit,
-            };
+        let project = instance.project;
+        let reason = if suspension::reason(state, project).is_some() {
+            Reason::Suspended
+        } else if child::get(state, project).is_some_and(Child::has_ended) {
+            Reason::ProjectEnded
+        } else {
+            Reason::SpendingLimit
+        };
         stop(state, instance, false, reason.to_string());
     }
 }
@@ -137,6 +142,7 @@ fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), 
             advice: "only a running instance can be rebooted; start it instead".to_owned(),
         });
     }
+    sleep::hold::check_free(state, &instance)?;
     if instance.next_type.is_some() {
         // The old type's run ends with the old guest. The new type's starts once it is running.
         ledger::check_room(state, instance.project)?;

@@ -48,7 +48,8 @@ pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Ou
     instance.keep_after_shutdown(state.time);
     let current_image = resource::get::<Image>(state, &instance.image)?;
     let image = state.images.get(&command.image);
-    let image = image.filter(|image| image.id == current_image.id || image.is_for(command.project));
+    let image =
+        image.filter(|image| image.id == current_image.id || image.is_for(state, command.project));
     let image = image.ok_or_else(|| resource::absent::<Image>(&command.image))?;
     let name = image.name();
     let needed = image.spec.memory_min;

@@ -154,6 +154,9 @@ fn fitting_type(state: &State, instance: &Instance, name: &str) -> Result<Instan
             reference: name.to_owned(),
         });
     };
+    if name != instance.instance_type {
+        crate::identity::child::limits::check_type(state, instance.project, name)?;
+    }
     // Naming the current type only cancels a pending change, so it may be retired.
     if let Some(image) = state.images.get(&instance.image)
         && (name != instance.instance_type || !instance_type::is_retired(state, name))

@@ -1,6 +1,8 @@
 //! Sleeping instances. They stay `running`. Their host decides when they sleep and wake, and its
 //! journal reaches the ledger in order and with its own times, also long afterwards.
 
+pub mod hold;
+
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
@@ -56,6 +58,9 @@ pub struct Sleep {
     /// When an entry last arrived late, so that more may follow.
     #[n(5)]
     late_at: Option<TimestampMs>,
+    /// A hard limit holds the instance asleep. This is the request that follows its release.
+    #[n(6)]
+    after_hold: Option<Request>,
 }
 
 impl Sleep {
@@ -209,7 +214,11 @@ pub(crate) fn request(
         instance.sleep.get_or_insert_default();
     }
     if let Some(sleep) = &mut instance.sleep {
-        sleep.ask(request, state.time);
+        match &mut sleep.after_hold {
+            // The limit was just lifted, and the release follows.
+            Some(after_hold) => *after_hold = request,
+            None => sleep.ask(request, state.time),
+        }
     }
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))
@@ -317,7 +326,7 @@ fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
         .get(&instance.id)
         .filter(|overrun| at < overrun.until);
     let is_executing = instance.is_up() && !instance.is_paused();
-    let is_billed = is_executing || overrun.is_some();
+    let is_billed = (is_executing || overrun.is_some()) && !instance.is_held_asleep();
     let resource = overrun.map_or(&instance.instance_type, |overrun| &overrun.resource);
     let run = usage::next_at(state, instance, (instance.id.into(), resource), at);
     if let Some(run) = run.filter(|_| is_billed && !is_limited(state, instance)) {
@@ -340,8 +349,14 @@ fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason
         .filter(|overrun| at < overrun.until);
     let has_woken_in_overrun = why == EndReason::Woke && overrun.is_some();
     let may_open = instance.is_up() || has_woken_in_overrun;
+    // The time asleep counts as compute, which ends at a hard limit. Saved memory is storage.
+    let asleep_size = u64::from(!instance.is_held_asleep());
     for (subject, resource, size) in [
-        (Subject::Asleep(instance.id), asleep_resource.as_str(), 1),
+        (
+            Subject::Asleep(instance.id),
+            asleep_resource.as_str(),
+            asleep_size,
+        ),
         (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
     ] {
         if !instance.has_sleep_runs() || why == EndReason::HostLost || size == 0 {
@@ -379,6 +394,9 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
     let Some(sleep) = &mut after.sleep else {
         return;
     };
+    if after.desired != DesiredState::Running {
+        sleep.after_hold = None;
+    }
     // A boot that its owner has not asked for does not end a sleep until woken.
     let keeps_request = crate::cluster::version::current(state) >= crate::cluster::version::V3
         && sleep.request == Request::SleepUntilWoken

@@ -15,6 +15,9 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         return;
     }
     let is_new = before.is_none();
+    if is_new {
+        crate::identity::child::limits::impose_idle_sleep(state, &mut instance);
+    }
     if before
         .as_ref()
         .is_none_or(|before| before.state != instance.state)

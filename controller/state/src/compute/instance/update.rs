@@ -101,6 +101,8 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
     if let Some(new) = command.sleep_policy.clone() {
         let policy = &mut instance.sleep.get_or_insert_default().policy;
         *policy = new.over(std::mem::take(policy));
+        let after_s = policy.after_seconds;
+        crate::identity::child::limits::check_idle_sleep(state, instance.project, after_s)?;
     }
     if let Some(priority) = command.start_priority {
         instance.start_priority = instance::start_order::checked(priority)?;

@@ -265,11 +265,11 @@ fn bind(state: &mut State, command: SetRole) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Gives the person exactly the roles of the claims.
+/// Gives the person exactly the roles of the claims, and those of the seats with their address.
 pub(super) fn confirm(
     state: &mut State,
     person: &mut Person,
-    claims: Claims,
+    mut claims: Claims,
 ) -> Result<(), Refusal> {
     if site::current(state)
         .provider
@@ -279,6 +279,13 @@ pub(super) fn confirm(
         return Err(refused("the identity provider was just changed; try again"));
     }
     let old = resource::get::<Principal>(state, &person.id)?.roles.clone();
+    // Any parent can put an address on a roster, so seats must never fill the limit of roles.
+    let room = nube_types::limits::ROLES_PER_PRINCIPAL_MAX.saturating_sub(claims.roles.len());
+    let seats = crate::identity::child::seat::of_address(state, &claims.email).take(room);
+    claims.roles.extend(seats.map(|project| RoleBinding {
+        project: Some(project),
+        role: crate::AccessRole::Member,
+    }));
     for &RoleBinding { project, .. } in old.iter().chain(&claims.roles) {
         let role = claims
             .roles

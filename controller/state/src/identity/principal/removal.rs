@@ -7,8 +7,8 @@ use nube_billing::party::Party;
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 
 use crate::cluster::version;
-use crate::identity::access_key;
 use crate::identity::invitation::{self, InvitationKey};
+use crate::identity::{access_key, child};
 use crate::state::State;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,10 +27,12 @@ impl Removal {
         if version::current(state) < version::V3 {
             return Self::default();
         }
+        let is_in_family =
+            |scope| scope == project || child::parent_of(state, scope) == Some(project);
         let known_keys = state
             .access_keys
             .iter()
-            .filter(|key| key.project == Some(project) && key.is_known_to(principal));
+            .filter(|key| key.project.is_some_and(is_in_family) && key.is_known_to(principal));
         let email = state.people.get(&principal).map(|person| &person.email);
         let email = email.filter(|email| !email.is_empty());
         let invitations = invitation::of_scope(state, Some(project)).filter(|invitation| {
@@ -47,7 +49,7 @@ impl Removal {
         }
     }
 
-    pub(super) fn carry_out(self, state: &mut State, project: ProjectId) {
+    pub(crate) fn carry_out(self, state: &mut State, project: ProjectId) {
         access_key::forget(state, |key| self.access_keys.contains(&key.id));
         for key in &self.invitations {
             state

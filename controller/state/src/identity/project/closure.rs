@@ -10,7 +10,7 @@ use crate::cluster::event::Note;
 use crate::cluster::operation::{self, Operation, Status, Work};
 use crate::cluster::problem;
 use crate::compute::instance::{DesiredState, Instance, power};
-use crate::identity::{principal, project};
+use crate::identity::{child, principal, project};
 use crate::site::mail::{self, Topic};
 use crate::storage::backup::Origin;
 use crate::{Outcome, Refusal, State, resource};
@@ -61,17 +61,24 @@ pub(crate) fn close(state: &mut State, command: &CloseProject) -> Result<Outcome
     if let Some(instance) = unconfirmed {
         return Err(Refusal::Protected(instance.name.clone()));
     }
-    begin(state, command.project, command.operation)
+    resource::check_id::<Operation>(state, &command.operation)?;
+    let closed = project::find(state, command.project)?.clone();
+    begin(state, closed, command.operation);
+    Ok(Outcome::Made(command.operation.0))
 }
 
-/// Starts the operation, regardless of delete protection.
-pub(crate) fn begin(
-    state: &mut State,
-    project: ProjectId,
-    id: OperationId,
-) -> Result<Outcome, Refusal> {
-    resource::check_id::<Operation>(state, &id)?;
-    let mut closed = project::find(state, project)?.clone();
+/// Closes a child for its parent, whom the child's delete protection does not bind.
+pub(crate) fn begin_unless_running(state: &mut State, project: ProjectId) {
+    let free_id = operation::free_ids(state, OperationId(project.0)).next();
+    if running(state, project).is_none()
+        && let Some((closed, id)) = state.projects.get(&project).cloned().zip(free_id)
+    {
+        begin(state, closed, id);
+    }
+}
+
+fn begin(state: &mut State, mut closed: project::Project, id: OperationId) {
+    let project = closed.id;
     let work = Work::Closure(Closure {
         resources: contents::count(state, project),
         next_step_at: state.time,
@@ -82,7 +89,6 @@ pub(crate) fn begin(
     closed.closure = Some(id);
     closed.revision = state.index;
     state.projects.put(closed);
-    Ok(Outcome::Made(id.0))
 }
 
 /// Takes the next step of the closures that have waited longest.
@@ -103,6 +109,11 @@ pub(crate) fn advance(state: &mut State) {
 fn step(state: &mut State, mut operation: Operation, mut closure: Closure) {
     let project = operation.project;
     cancel_other_operations(state, &operation);
+    let children = child::living(state, project).map(|child| child.project);
+    let open_children = children.filter(|child| running(state, *child).is_none());
+    for child in Vec::from_iter(open_children.take(DELETES_PER_STEP)) {
+        begin_unless_running(state, child);
+    }
     let deleted = delete_instances(state, project) + delete_other_contents(state, project);
     match delete_with_people(state, project) {
         // An admin may have deleted the empty project meanwhile.
@@ -114,8 +125,8 @@ fn step(state: &mut State, mut operation: Operation, mut closure: Closure) {
                 "it has not finished in a day, as when a host is down, so close the project \
                  again later: {obstacle}"
             );
-            let subject = "closing the project".to_owned();
-            problem::record_incident(state, project, subject, cause.clone());
+            let subject = format!("closing {}", operation.name);
+            problem::record_incident(state, child::payer(state, project), subject, cause.clone());
             operation::end(state, operation, Status::Failed, &cause);
         }
         Err(_waiting_for_hosts) => {
@@ -185,7 +196,7 @@ fn delete_with_people(state: &mut State, project: ProjectId) -> Result<(), Refus
         state.notes.push(principal::note_delete(state, member));
         principal::delete(state, member)?;
     }
-    if !admins.is_empty() {
+    if !admins.is_empty() && child::parent_of(state, project).is_none() {
         mail::queue(state, Some(project), Topic::Closed { name, admins });
     }
     Ok(())

@@ -2,9 +2,10 @@
 
 use nube_types::{Name, ProjectId};
 
+use crate::billing::account;
 use crate::command::Command;
 use crate::compute::{launch_template, scaling_group};
-use crate::identity::ssh_key;
+use crate::identity::{child, ssh_key};
 use crate::network::security_group::Peer;
 use crate::network::{address, exposed_port, load_balancer, nat_gateway, network, prefix_list};
 use crate::network::{route_table, security_group, subnet};
@@ -62,14 +63,28 @@ pub fn holdings(state: &State, project: ProjectId) -> Vec<Holding> {
         Holding::new(launch_template::of_project(state, project)),
         Holding::new(ssh_key::of_project(state, project)),
     ];
+    let children = child::living(state, project);
+    let mut names =
+        Vec::from_iter(children.map(|child| account::project_name(state, child.project)));
+    names.sort();
+    holdings.push(Holding {
+        kind: Kind::Project,
+        names,
+    });
     holdings.retain(|holding| !holding.names.is_empty());
     holdings
 }
 
 /// Returns the number of resources that prevent the project's deletion.
 pub fn count(state: &State, project: ProjectId) -> u64 {
-    let tables = state.tables();
-    tables.map(|(_, table)| table.taken(project).records).sum()
+    let records = state
+        .tables()
+        .map(|(_, table)| table.taken(project).records);
+    let children = state
+        .parents
+        .get(&project)
+        .map(|parent| parent.children.into());
+    records.chain(children).sum()
 }
 
 /// Returns the refusal that names all of the project's holdings, if it has any.

@@ -11,7 +11,7 @@ use nube_types::{ImageId, Name, ProjectId};
 
 use super::{Image, versions};
 use crate::cluster::event::Note;
-use crate::identity::project;
+use crate::identity::{child, project};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
@@ -30,32 +30,42 @@ pub struct Share {
 
 impl Image {
     /// Returns whether the project may launch from it.
-    pub fn is_for(&self, project: ProjectId) -> bool {
+    pub fn is_for(&self, state: &State, project: ProjectId) -> bool {
         let is_owner = self.spec.project == project && !self.deleted;
         let is_shared = self
             .shares
             .iter()
             .any(|share| share.project == Some(project));
-        is_owner || self.public || is_shared
+        is_owner || self.public || is_shared || self.is_inherited_by(state, project)
+    }
+
+    fn is_inherited_by(&self, state: &State, project: ProjectId) -> bool {
+        self.for_children && child::parent_of(state, project) == Some(self.spec.project)
     }
 }
 
 /// Resolves the id or name of an image that the project may launch from.
 ///
-/// A plain name refers to the project's own image or, if there is none, to a public one. A shared
+/// A plain name refers to the project's own image or else to its parent's or a public one. A shared
 /// image is `PROJECT/NAME`, so that no project can shadow a name that others use. The suffix
 /// `@VERSION` selects a version; the default is the newest.
 pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option<&'a Image> {
     candidates(state, project, reference)
         .into_iter()
-        .max_by_key(|image| (image.spec.project == project, image.edition))
+        .max_by_key(|image| {
+            let is_own = image.spec.project == project;
+            (is_own, image.is_inherited_by(state, project), image.edition)
+        })
 }
 
 /// Returns all images that a reference matches: the versions of the project's own image and of a
 /// public one.
 pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> Vec<&'a Image> {
     if let Ok(id) = reference.parse::<ImageId>() {
-        let named = state.images.get(&id).filter(|image| image.is_for(project));
+        let named = state
+            .images
+            .get(&id)
+            .filter(|image| image.is_for(state, project));
         return named.into_iter().collect();
     }
     let (name, version) = match reference.split_once('@') {
@@ -71,12 +81,19 @@ pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> 
         owner.is_some_and(|owner| owner.name.as_str() == name)
     };
     // Check the permission first, so that an inaccessible image looks like a missing one.
-    let offered = state.images.iter().filter(|image| image.is_for(project));
+    let offered = state
+        .images
+        .iter()
+        .filter(|image| image.is_for(state, project));
     let matching = offered.filter(|image| {
         image.spec.name.as_str() == name
             && version.is_none_or(|version| image.spec.version == version)
             && match owner {
-                None => image.public || image.spec.project == project,
+                None => {
+                    image.public
+                        || image.spec.project == project
+                        || image.is_inherited_by(state, project)
+                }
                 Some(owner) => is_project_named(image.spec.project, owner),
             }
     });
@@ -99,6 +116,9 @@ pub struct OfferImage {
     /// Apply to all versions of the name.
     #[n(4)]
     pub all_versions: bool,
+    /// The offer is for the project's children, instead of what `with` says.
+    #[cbor(n(5), skip_if = "std::ops::Not::not")]
+    pub to_children: bool,
 }
 
 pub(crate) fn offer(state: &mut State, command: &OfferImage) -> Result<Outcome, Refusal> {
@@ -124,6 +144,8 @@ pub(crate) fn offer(state: &mut State, command: &OfferImage) -> Result<Outcome, 
 
 pub(crate) fn note(state: &State, command: &OfferImage) -> Note {
     let action = match (&command.with, command.offered) {
+        (_, true) if command.to_children => "image.share_with_children",
+        (_, false) if command.to_children => "image.unshare_with_children",
         (None, true) => "image.publish",
         (None, false) => "image.unpublish",
         (Some(_), true) => "image.share",
@@ -143,6 +165,10 @@ impl OfferImage {
             let rule = "made for clones or a snapshot, and deleted with them: make an image of \
                         the instance, and offer that";
             return Err(invalid("image", rule));
+        }
+        if self.to_children {
+            image.for_children = true;
+            return Ok(());
         }
         let Some(with) = &self.with else {
             check_public(state, image)?;
@@ -169,6 +195,7 @@ impl OfferImage {
         let mut ended = false;
         for image in images {
             match &self.with {
+                _ if self.to_children => ended |= std::mem::take(&mut image.for_children),
                 None => ended |= std::mem::take(&mut image.public),
                 Some(with) => {
                     let before = image.shares.len();
@@ -179,6 +206,7 @@ impl OfferImage {
         }
         match (ended, &self.with) {
             (true, _) => Ok(()),
+            _ if self.to_children => Err(invalid("image", "it is not shared with the children")),
             (false, None) => Err(invalid("image", "it is not public")),
             (false, Some(_)) => Err(invalid("project", "the image is not shared with it")),
         }

@@ -73,7 +73,10 @@ pub(super) struct InitialContents {
 }
 
 fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<InitialContents, Refusal> {
-    let image = state.images.get(&id).filter(|image| image.is_for(project));
+    let image = state
+        .images
+        .get(&id)
+        .filter(|image| image.is_for(state, project));
     image_contents(image.ok_or_else(|| resource::absent::<Image>(&id))?)
 }
 

@@ -131,6 +131,7 @@ pub fn check<'a>(state: &'a State, command: &MoveInstance) -> Result<&'a Instanc
         false => {
             operation::check_new(state, command.project, command.operation)?;
             crate::billing::ledger::check_room(state, command.project)?;
+            instance::sleep::hold::check_free(state, instance)?;
         }
     }
     Ok(instance)

@@ -1,0 +1,166 @@
+//! The service for child projects and classes.
+
+mod apply;
+mod control;
+mod cost;
+mod plan;
+mod settings;
+
+use nube_proto::v1;
+use nube_proto::v1::child_service_server::ChildService;
+use nube_state::billing::account;
+use nube_state::identity::child::limits::Limits;
+use nube_state::identity::child::{self, Child, CreateChild, UpdateChild};
+use nube_state::identity::invitation;
+use nube_state::{Command, Outcome, Project, State};
+use nube_types::{NetworkId, ProjectId};
+use tonic::{Request, Response, Status};
+
+use self::plan::Plan;
+use crate::api::mutate::{self, Done, mutate};
+use crate::api::resolve;
+use crate::auth::token::Token;
+use crate::auth::{self, Caller};
+use crate::context::SharedContext;
+use crate::wire::{Reply, convert, field, page, status};
+
+/// This leaves room for teams, and for links that expire unused.
+const INVITATIONS_PER_CHILD: u32 = 3;
+
+pub struct Service {
+    pub context: SharedContext,
+}
+
+/// Returns the name of a parent's child. The prefix keeps tenants out of each other's names.
+fn full_name(state: &State, parent: ProjectId, name: &str) -> String {
+    format!("{}.{name}", account::project_name(state, parent))
+}
+
+fn find<'a>(state: &'a State, parent: ProjectId, reference: &str) -> Result<&'a Child, Status> {
+    resolve::required("child", reference)?;
+    let own_child = |name: &str| {
+        state
+            .children
+            .get(&(parent, auth::find_project(state, name)?.id))
+    };
+    own_child(reference)
+        .or_else(|| own_child(&full_name(state, parent, reference)))
+        .ok_or_else(|| status::not_found("child project", reference))
+}
+
+impl Service {
+    fn shown(&self, state: &State, caller: &Caller, child: &Child) -> v1::Child {
+        let mut message = convert::child::child(state, child, caller.sees_hosts());
+        // A link from a cluster admin proves its address, so nobody else may see it.
+        let own_links = invitation::of_scope(state, Some(child.project)).filter(|invitation| {
+            let spec = &invitation.spec;
+            invitation.is_open(state) && !spec.is_mailed && spec.sender == caller.principal
+        });
+        for invitation in own_links {
+            let mut people = message.people.iter_mut();
+            if let Some(invited) = people.find(|person| person.email == invitation.spec.email) {
+                let token = Token::Invitation(invitation.spec.key);
+                invited.invitation_url = self.context.link(state, token);
+            }
+        }
+        message
+    }
+
+    fn changed(&self, done: &Done, caller: &Caller) -> Reply<v1::Child> {
+        let Outcome::Project(id) = done.outcome else {
+            return Err(done.unexpected("changing a child"));
+        };
+        let child = find(&done.state, caller.project, &id.to_string())?;
+        Ok(Response::new(self.shown(&done.state, caller, child)))
+    }
+}
+
+#[tonic::async_trait]
+impl ChildService for Service {
+    async fn allow_children(
+        &self,
+        request: Request<v1::AllowChildrenRequest>,
+    ) -> Reply<v1::Project> {
+        let (permit, change) = mutate::take(request)?;
+        let usual_invitations = change.children_max.saturating_mul(INVITATIONS_PER_CHILD);
+        let invitations_max = change.invitations_max.unwrap_or(usual_invitations);
+        let allow = Command::AllowChildren(permit.project, change.children_max, invitations_max);
+        let done = mutate(&self.context, &change, &permit, |_| Ok(allow.clone())).await?;
+        done.show(permit.project, convert::project)
+    }
+
+    async fn create_child(&self, request: Request<v1::CreateChildRequest>) -> Reply<v1::Child> {
+        let (permit, change) = mutate::take(request)?;
+        let name = field::name("name", &change.name)?;
+        let create = |state: &State| {
+            Ok(Command::CreateChild(Box::new(CreateChild {
+                parent: permit.project,
+                project: ProjectId(rand::random()),
+                name: field::name("name", &full_name(state, permit.project, name.as_str()))?,
+                network: NetworkId(rand::random()),
+                quota: settings::quota(change.quota, settings::QUOTA_DEFAULT),
+                limits: settings::limits(state, change.limits.as_ref(), Limits::default())?,
+                seat: None,
+            })))
+        };
+        self.changed(
+            &mutate(&self.context, &change, &permit, create).await?,
+            &permit,
+        )
+    }
+
+    async fn update_child(&self, request: Request<v1::UpdateChildRequest>) -> Reply<v1::Child> {
+        let (permit, change) = mutate::take(request)?;
+        // A stale view would bring back earlier values of the fields that are absent.
+        self.context.read().await?;
+        let update = |state: &State| {
+            let child = find(state, permit.project, &change.child)?;
+            let project: &Project = resolve::by_id(state, child.project)?;
+            Ok(Command::UpdateChild(Box::new(UpdateChild {
+                project: project.id,
+                quota: settings::quota(change.quota, project.quota),
+                limits: settings::limits(state, change.limits.as_ref(), child.limits.clone())?,
+            })))
+        };
+        self.changed(
+            &mutate(&self.context, &change, &permit, update).await?,
+            &permit,
+        )
+    }
+
+    async fn list_children(
+        &self,
+        request: Request<v1::ListChildrenRequest>,
+    ) -> Reply<v1::ListChildrenResponse> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.context.read().await?;
+        let is_wanted = |child: &&Child| {
+            let class = child.seat.as_ref().map(|seat| seat.class.as_str());
+            message.class_name.is_empty() || class == Some(&message.class_name)
+        };
+        let children = child::living(&state, caller.project).filter(is_wanted);
+        let show = |child: &_| self.shown(&state, &caller, child);
+        page::list(&message, &state, children, |child| child.project, show)
+    }
+
+    async fn control_child(&self, request: Request<v1::ControlChildRequest>) -> Reply<v1::Child> {
+        let (permit, change) = mutate::take(request)?;
+        control::run(&self.context, &permit, &change).await?;
+        let state = self.context.views.now();
+        let child = find(&state, permit.project, &change.child)?;
+        Ok(Response::new(self.shown(&state, &permit, child)))
+    }
+
+    async fn plan_class(&self, request: Request<v1::PlanClassRequest>) -> Reply<v1::ClassPlan> {
+        let (caller, message) = auth::take(request)?;
+        let plan = Plan::new(&self.context, &caller, message.spec).await?;
+        Ok(Response::new(plan.message()))
+    }
+
+    async fn apply_class(&self, request: Request<v1::ApplyClassRequest>) -> Reply<v1::ClassPlan> {
+        let (permit, change) = mutate::take(request)?;
+        let mut plan = Plan::new(&self.context, &permit, change.spec.clone()).await?;
+        apply::run(&self.context, &permit, &change, &mut plan).await?;
+        Ok(Response::new(plan.message()))
+    }
+}

@@ -1,0 +1,38 @@
+//! The most that a child can cost.
+
+use nube_billing::{ADDRESS, DISK, EXPOSED_PORT, IMAGE, SNAPSHOT, UtcMonth};
+use nube_state::identity::child::limits::Limits;
+use nube_state::{Quota, State};
+use nube_types::{Nanos, ProjectId};
+
+use crate::wire::convert;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Assumes that the child reaches its limit at once, and then keeps all that a limit does not end
+/// until its deletion. Returns `None` without a limit or an end.
+pub fn highest(state: &State, parent: ProjectId, quota: &Quota, limits: &Limits) -> Option<Nanos> {
+    let end = limits.ends_at?.max(state.time);
+    let periods = match limits.is_monthly {
+        true => UtcMonth::containing(state.time)
+            .through(UtcMonth::containing(end))
+            .count() as u64,
+        false => 1,
+    };
+    let quote = convert::quote(state, parent);
+    // Snapshots and backups share the quotas of images and disks.
+    let storage = |resource, mib| quote.hourly(resource, mib).max(quote.hourly(SNAPSHOT, mib));
+    let hourly = [
+        storage(DISK, quota.disk_mib),
+        storage(IMAGE, quota.image_mib_max()),
+        quote.hourly(DISK, quota.memory_mib),
+        quote.hourly(ADDRESS, quota.addresses_max()),
+        quote.hourly(EXPOSED_PORT, quota.exposed_ports_max()),
+    ];
+    let hours = limits
+        .deletion_after(end)
+        .since_ms(state.time)
+        .div_ceil(HOUR_MS);
+    let times = |Nanos(amount), count: u64| Nanos(amount.saturating_mul(count.cast_signed()));
+    Some(times(limits.spending?, periods).saturating_add(times(hourly.into_iter().sum(), hours)))
+}

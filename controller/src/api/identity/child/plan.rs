@@ -1,0 +1,335 @@
+//! Compares a class with its roster. The plan follows from the state alone, so an interrupted run
+//! continues with whatever is still missing.
+
+mod spec;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use nube_proto::v1::{self, ClassChangeKind};
+use nube_state::billing::budget;
+use nube_state::identity::child::seat::{self, Attendee, Seat};
+use nube_state::identity::child::{self, Child, parent};
+use nube_state::identity::invitation;
+use nube_state::identity::project::closure;
+use nube_state::site::mail;
+use nube_state::{Project, Quota, Refusal, State, apply};
+use nube_types::{Name, Nanos, ProjectId};
+use tonic::Status;
+
+use self::spec::Spec;
+use super::{control, cost};
+use crate::api::compute::launch;
+use crate::api::identity::person::check_console;
+use crate::api::{resolve, warning};
+use crate::auth::{self, Caller};
+use crate::context::Context;
+use crate::wire::{field, status};
+
+/// A child's name has at most this much of its team's name or its person's address.
+const SEAT_NAME_CHARS_MAX: usize = 16;
+
+pub enum Action {
+    Add(Quota),
+    /// Replaces the people of this child if `has_new_people`.
+    Update {
+        project: ProjectId,
+        has_new_people: bool,
+    },
+    Delete(ProjectId),
+}
+
+/// What one child needs.
+pub struct Step {
+    pub action: Action,
+    pub name: Name,
+    pub seat: Seat,
+    pub uninvited: Vec<String>,
+    pub needs_instance: bool,
+    /// The addresses that lose their access to a child that stays.
+    leaving: Vec<String>,
+}
+
+pub struct Plan {
+    pub spec: Spec,
+    /// Deletions come first, because they make room.
+    pub steps: VecDeque<Step>,
+    highest_cost: Nanos,
+    currency: String,
+    needs_links: bool,
+}
+
+/// A team is known by its name, and one person by their address.
+fn identity(seat: &Seat) -> (String, &str) {
+    let single = seat.people.first().filter(|_| seat.team.is_empty());
+    (
+        seat.team.to_lowercase(),
+        single.map_or("", |person| &person.email),
+    )
+}
+
+fn addresses<'a>(people: impl IntoIterator<Item = &'a Attendee>) -> Vec<String> {
+    people
+        .into_iter()
+        .map(|person| person.email.clone())
+        .collect()
+}
+
+impl Plan {
+    /// Plans on the newest state, and refuses a plan that could not be carried out whole.
+    pub async fn new(
+        context: &Context,
+        caller: &Caller,
+        request: Option<v1::ClassSpec>,
+    ) -> Result<Self, Status> {
+        let request = request.ok_or_else(|| status::invalid("spec", "required"))?;
+        let state = context.read().await?;
+        let spec = Spec::read(context, &state, caller, request).await?;
+        let mut plan = Self {
+            steps: VecDeque::new(),
+            highest_cost: Nanos(0),
+            currency: state.prices.currency.clone(),
+            needs_links: spec.invites && !mail::is_on(&state),
+            spec,
+        };
+        plan.compare(&state)?;
+        plan.check_room(&state)
+            .map_err(|refusal| status::from_refusal(&refusal))?;
+        plan.check_capacity(context, &state)?;
+        if plan.spec.invites {
+            check_console(context, &state)?;
+        }
+        Ok(plan)
+    }
+
+    fn compare(&mut self, state: &State) -> Result<(), Status> {
+        let mut existing = BTreeMap::new();
+        let mut surplus = Vec::new();
+        for child in child::living(state, self.spec.parent) {
+            let seat = child
+                .seat
+                .as_ref()
+                .filter(|seat| seat.class == self.spec.class);
+            if let Some(seat) = seat.filter(|_| closure::running(state, child.project).is_none()) {
+                surplus.extend(existing.insert(identity(seat), (child, seat)));
+            }
+        }
+        let mut new_names = BTreeSet::new();
+        let wanted_seats = self.spec.seats.clone();
+        for wanted in &wanted_seats {
+            match existing.remove(&identity(wanted)) {
+                Some((child, seat)) => self.keep(state, child, seat, wanted)?,
+                None => self.add(state, wanted.clone(), &mut new_names)?,
+            }
+        }
+        for (child, seat) in existing.into_values().chain(surplus) {
+            self.steps.push_front(Step {
+                action: Action::Delete(child.project),
+                name: resolve::by_id::<Project>(state, child.project)?
+                    .name
+                    .clone(),
+                seat: seat.clone(),
+                uninvited: Vec::new(),
+                needs_instance: false,
+                leaving: Vec::new(),
+            });
+        }
+        Ok(())
+    }
+
+    fn add_cost(&mut self, cost: Option<Nanos>) {
+        match cost {
+            Some(cost) => self.highest_cost = self.highest_cost.saturating_add(cost),
+            None => {
+                warning::add("the highest cost leaves out the children without a limit or an end")
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        state: &State,
+        seat: Seat,
+        new_names: &mut BTreeSet<String>,
+    ) -> Result<(), Status> {
+        let base = format!("{}-{}", self.spec.class, seat_name(&seat));
+        let base = super::full_name(state, self.spec.parent, &base);
+        let mut name = base.clone();
+        let mut number = 1;
+        while auth::find_project(state, &name).is_some() || !new_names.insert(name.clone()) {
+            number += 1;
+            name = format!("{base}-{number}");
+        }
+        let quota = self.spec.quota(&seat)?;
+        self.add_cost(cost::highest(
+            state,
+            self.spec.parent,
+            &quota,
+            &self.spec.limits,
+        ));
+        self.steps.push_back(Step {
+            action: Action::Add(quota),
+            name: field::name("name", &name)?,
+            uninvited: addresses(seat.people.iter().filter(|_| self.spec.invites)),
+            seat,
+            needs_instance: true,
+            leaving: Vec::new(),
+        });
+        Ok(())
+    }
+
+    fn keep(
+        &mut self,
+        state: &State,
+        child: &Child,
+        seat: &Seat,
+        wanted: &Seat,
+    ) -> Result<(), Status> {
+        let project: &Project = resolve::by_id(state, child.project)?;
+        self.add_cost(cost::highest(
+            state,
+            child.parent,
+            &project.quota,
+            &child.limits,
+        ));
+        if child.limits != self.spec.limits || seat.image != wanted.image {
+            warning::add("those who are in the class already keep their template, limits and end");
+        }
+        let is_uninvited = |person: &&Attendee| {
+            let mut invitations = invitation::of_scope(state, Some(project.id));
+            self.spec.invites
+                && seat::accounts(state, project.id, &person.email)
+                    .next()
+                    .is_none()
+                && !invitations.any(|sent| sent.spec.email == person.email && sent.is_open(state))
+        };
+        let is_leaving = |old: &&Attendee| wanted.people.iter().all(|new| new.email != old.email);
+        let has_new_people = seat.people != wanted.people;
+        let template = state.images.get(&seat.image);
+        let step = Step {
+            action: Action::Update {
+                project: project.id,
+                has_new_people,
+            },
+            name: project.name.clone(),
+            seat: Seat {
+                people: wanted.people.clone(),
+                ..seat.clone()
+            },
+            uninvited: addresses(wanted.people.iter().filter(is_uninvited)),
+            needs_instance: state.project_use(project.id).instances == 0
+                && budget::admit(state, project.id).is_ok()
+                && template.is_some_and(|image| image.is_for(state, project.id)),
+            leaving: addresses(seat.people.iter().filter(is_leaving)),
+        };
+        if has_new_people || step.needs_instance || !step.uninvited.is_empty() {
+            self.steps.push_back(step);
+        }
+        Ok(())
+    }
+
+    /// Returns the children that are being closed, or will be.
+    fn departing<'a>(&self, state: &'a State) -> Vec<&'a Project> {
+        let children = child::living(state, self.spec.parent).map(|child| child.project);
+        let closing = children.filter(|child| closure::running(state, *child).is_some());
+        let deleted = self.steps.iter().filter_map(|step| match step.action {
+            Action::Delete(project) => Some(project),
+            _ => None,
+        });
+        closing
+            .chain(deleted)
+            .filter_map(|id| state.projects.get(&id))
+            .collect()
+    }
+
+    fn check_room(&self, state: &State) -> Result<(), Refusal> {
+        let parent = self.spec.parent;
+        let invitations = self.steps.iter().map(|step| step.uninvited.len() as u64);
+        let added = Vec::from_iter(self.steps.iter().filter_map(|step| match step.action {
+            Action::Add(quota) => Some(quota),
+            _ => None,
+        }));
+        if !added.is_empty() {
+            budget::check_limit(state, parent)?;
+            let departing = self.departing(state);
+            parent::check_room(
+                state,
+                parent,
+                added.len().saturating_sub(departing.len()) as u64,
+            )?;
+            let freed = departing
+                .iter()
+                .fold(Quota::NONE, |sum, child| sum.plus(&child.quota));
+            let needed = added.iter().fold(Quota::NONE, |sum, quota| sum.plus(quota));
+            parent::check_quota(state, parent, &freed, &needed)?;
+            if let Some(offer) = &self.spec.offer {
+                apply::preview(state, offer)?;
+            }
+        }
+        parent::check_invitations(state, parent, invitations.sum())
+    }
+
+    fn check_capacity(&mut self, context: &Context, state: &State) -> Result<(), Status> {
+        let launches = self.steps.iter().filter(|step| step.needs_instance).count();
+        let added = launches.saturating_sub(self.departing(state).len());
+        self.spec.launch.names = vec![field::host_name("name", control::INSTANCE_NAME)?; added];
+        launch::place(context, state, &self.spec.launch)
+            .refusal
+            .map_or(Ok(()), Err)
+    }
+
+    pub fn message(&self) -> v1::ClassPlan {
+        let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        v1::ClassPlan {
+            changes: self.steps.iter().map(Step::message).collect(),
+            children: count(self.spec.seats.len()),
+            people: count(self.spec.seats.iter().map(|seat| seat.people.len()).sum()),
+            instance_type: self.spec.launch.size.name.clone(),
+            highest_cost_nanos: self.highest_cost.0,
+            currency: self.currency.clone(),
+            needs_links: self.needs_links,
+        }
+    }
+}
+
+/// Returns the letters and digits of the team's name or of the person's address.
+fn seat_name(seat: &Seat) -> String {
+    let (team, email) = identity(seat);
+    let text = team + email.split('@').next().unwrap_or_default();
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let mut name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+    name.truncate(SEAT_NAME_CHARS_MAX);
+    match name.trim_end_matches('-') {
+        "" => "team".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+impl Step {
+    fn message(&self) -> v1::ClassChange {
+        let (kind, first_part) = match self.action {
+            Action::Add(_) => (ClassChangeKind::Add, Some("create the project")),
+            Action::Update { has_new_people, .. } => (
+                ClassChangeKind::Update,
+                has_new_people.then_some("update its people"),
+            ),
+            Action::Delete(_) => (
+                ClassChangeKind::Delete,
+                Some("delete it with its servers and data"),
+            ),
+        };
+        let mut parts = Vec::from_iter(first_part.map(str::to_owned));
+        parts.extend(self.leaving.iter().map(|email| format!("remove {email}")));
+        if !self.uninvited.is_empty() {
+            parts.push(format!("invite {}", self.uninvited.len()));
+        }
+        if self.needs_instance {
+            parts.push("launch a server".to_owned());
+        }
+        v1::ClassChange {
+            kind: kind.into(),
+            project_name: self.name.to_string(),
+            emails: addresses(&self.seat.people),
+            description: parts.join(", "),
+        }
+    }
+}

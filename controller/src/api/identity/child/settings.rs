@@ -1,0 +1,71 @@
+//! Lays the fields of a request over a child's quota and limits.
+
+use nube_proto::v1;
+use nube_state::identity::child::limits::Limits;
+use nube_state::{Quota, State};
+use nube_types::{Nanos, TimestampMs};
+use tonic::Status;
+
+use crate::wire::field;
+
+pub const SSH_KEYS_PER_PERSON: u64 = 2;
+const ALLOWED_TYPES_MAX: usize = 32;
+
+pub const QUOTA_DEFAULT: Quota = Quota {
+    instances: 1,
+    vcpus: 1,
+    memory_mib: 2 * 1024,
+    disk_mib: 20 * 1024,
+    ssh_keys: SSH_KEYS_PER_PERSON,
+    ..Quota::NONE
+};
+
+pub fn quota(requested: Option<v1::ChildQuota>, current: Quota) -> Quota {
+    let requested = requested.unwrap_or_default();
+    Quota {
+        instances: requested.instances.unwrap_or(current.instances),
+        vcpus: requested.vcpus.unwrap_or(current.vcpus),
+        memory_mib: requested.memory_mib.unwrap_or(current.memory_mib),
+        disk_mib: requested.disk_mib.unwrap_or(current.disk_mib),
+        ssh_keys: requested.ssh_keys.unwrap_or(current.ssh_keys),
+        images: requested.images.unwrap_or(current.images),
+        addresses: requested.addresses.or(current.addresses),
+        image_mib: requested.image_mib.or(current.image_mib),
+        exposed_ports: requested.exposed_ports.or(current.exposed_ports),
+    }
+}
+
+pub fn limits(
+    state: &State,
+    requested: Option<&v1::ChildLimits>,
+    mut limits: Limits,
+) -> Result<Limits, Status> {
+    let Some(requested) = requested else {
+        return Ok(limits);
+    };
+    if let Some(nanos) = requested.spending_nanos {
+        limits.spending = (nanos != 0).then_some(Nanos(nanos));
+    }
+    if let Some(seconds) = requested.idle_sleep_seconds {
+        limits.idle_sleep_s = (seconds != 0).then_some(seconds);
+    }
+    if let Some(ms) = requested.ends_at_ms {
+        limits.ends_at = (ms != 0).then_some(TimestampMs(ms));
+    }
+    if let Some(list) = &requested.instance_types {
+        let list = field::printable("instance_types", list, ALLOWED_TYPES_MAX * 64)?;
+        let names = list.split([',', ' ']).filter(|name| !name.is_empty());
+        limits.instance_types = names
+            .map(|name| field::type_or_alias(state, name))
+            .collect();
+        field::at_most(
+            "instance_types",
+            limits.instance_types.len(),
+            ALLOWED_TYPES_MAX,
+        )?;
+    }
+    limits.is_monthly = requested.monthly.unwrap_or(limits.is_monthly);
+    limits.sleeps_at_limit = requested.sleep_at_limit.unwrap_or(limits.sleeps_at_limit);
+    limits.grace_s = requested.grace_seconds.unwrap_or(limits.grace_s);
+    Ok(limits)
+}

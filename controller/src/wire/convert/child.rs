@@ -1,0 +1,93 @@
+//! Child projects and their parents.
+
+use nube_billing::UtcMonth;
+use nube_proto::v1;
+use nube_state::billing::account;
+use nube_state::billing::budget::{self, Action, child_limit};
+use nube_state::identity::child::limits::Limits;
+use nube_state::identity::child::seat::{self, Attendee};
+use nube_state::identity::child::{self, Child};
+use nube_state::identity::project::closure;
+use nube_state::{InstanceState, State};
+use nube_types::ProjectId;
+
+use super::id_or_empty;
+
+const INSTANCES_SHOWN_MAX: usize = 10;
+
+/// Returns an empty text unless the project is a child.
+pub fn parent_name(state: &State, project: ProjectId) -> String {
+    let parent = child::parent_of(state, project);
+    id_or_empty(parent.map(|parent| account::project_name(state, parent)))
+}
+
+pub fn allowance(state: &State, project: ProjectId) -> Option<v1::ChildAllowance> {
+    let parent = state.parents.get(&project)?;
+    Some(v1::ChildAllowance {
+        children: parent.children,
+        children_max: parent.children_max,
+        invitations: parent.recent_invitations(state.time.into()),
+        invitations_max: parent.invitations_max,
+    })
+}
+
+pub fn limits(limits: &Limits) -> v1::ChildLimits {
+    v1::ChildLimits {
+        spending_nanos: Some(limits.spending.map_or(0, |amount| amount.0)),
+        monthly: Some(limits.is_monthly),
+        sleep_at_limit: Some(limits.sleeps_at_limit),
+        instance_types: Some(limits.instance_types.join(",")),
+        idle_sleep_seconds: Some(limits.idle_sleep_s.unwrap_or(0)),
+        ends_at_ms: Some(limits.ends_at.map_or(0, |end| end.0)),
+        grace_seconds: Some(limits.grace_s),
+    }
+}
+
+pub fn child_state(state: &State, child: &Child) -> v1::ChildState {
+    if closure::running(state, child.project).is_some() {
+        v1::ChildState::Closing
+    } else if child.has_ended() {
+        v1::ChildState::Ended
+    } else if budget::in_force(state, child.project) == Some(Action::Stop) {
+        v1::ChildState::AtLimit
+    } else {
+        v1::ChildState::Active
+    }
+}
+
+pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
+    let project = child.project;
+    let seat = child.seat.as_ref();
+    let attendee = |person: &Attendee| v1::Attendee {
+        email: person.email.clone(),
+        name: person.name.clone(),
+        joined: seat::accounts(state, project, &person.email)
+            .next()
+            .is_some(),
+        invitation_url: String::new(),
+    };
+    let instances = state
+        .instances_of(project, None)
+        .filter(|instance| instance.state != InstanceState::Deleted)
+        .take(INSTANCES_SHOWN_MAX);
+    v1::Child {
+        project_id: project.to_string(),
+        project_name: account::project_name(state, project),
+        class_name: id_or_empty(seat.map(|seat| &seat.class)),
+        team: id_or_empty(seat.map(|seat| &seat.team)),
+        people: child.people().iter().map(attendee).collect(),
+        instances: instances
+            .map(|instance| super::instance(state, instance, sees_hosts))
+            .collect(),
+        spent_nanos: child_limit::used(state, child, UtcMonth::containing(state.time)).0,
+        currency: state.prices.currency.clone(),
+        quota: state
+            .projects
+            .get(&project)
+            .map(|project| super::quota(&project.quota)),
+        limits: Some(limits(&child.limits)),
+        state: child_state(state, child).into(),
+        image_id: id_or_empty(seat.map(|seat| seat.image)),
+        instance_type: id_or_empty(seat.map(|seat| &seat.instance_type)),
+    }
+}

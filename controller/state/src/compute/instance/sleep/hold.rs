@@ -1,0 +1,124 @@
+//! Holds instances asleep while a hard limit is in force. A held instance is not metered, whatever
+//! its host reports, so one that does not fall asleep is stopped.
+
+use nube_billing::EndReason;
+use nube_types::{InstanceId, TimestampMs};
+
+use super::Request;
+use crate::billing::usage;
+use crate::cluster::operation::moves;
+use crate::compute::instance::{self, Instance, power};
+use crate::{Command, Outcome, Refusal, State};
+
+/// A host saves a whole class at once, which takes minutes on a slow disk.
+pub const SAVE_MS: u64 = 15 * 60_000;
+
+enum Step {
+    Release,
+    /// A stream that was opened just before the limit has woken it.
+    SleepAgain,
+    Stop,
+}
+
+impl Instance {
+    pub fn is_held_asleep(&self) -> bool {
+        self.sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.after_hold.is_some())
+    }
+}
+
+pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
+    let can_be_saved = || {
+        !instance.is_paused()
+            && moves::check_still(state, instance).is_ok()
+            && super::check_able(state, instance).is_ok()
+    };
+    instance.is_up() && (instance.is_asleep() || instance.is_held_asleep() || can_be_saved())
+}
+
+pub(crate) fn begin(state: &mut State, mut instance: Instance) {
+    if instance.is_held_asleep() {
+        return;
+    }
+    usage::close(state, instance.id, state.time, EndReason::Slept);
+    let sleep = instance.sleep.get_or_insert_default();
+    let sleeps_when_idle = sleep.last.is_asleep && sleep.pending.is_none();
+    sleep.after_hold = Some(match sleep.request {
+        Request::Wake if sleeps_when_idle => Request::Sleep,
+        request => request,
+    });
+    sleep.ask(Request::SleepUntilWoken, state.time);
+    instance::store(state, instance);
+}
+
+/// Refuses what would wake a held instance.
+pub fn check_free(state: &State, instance: &Instance) -> Result<(), Refusal> {
+    match instance.is_held_asleep() {
+        true => crate::billing::budget::check_limit(state, instance.project),
+        false => Ok(()),
+    }
+}
+
+fn due_step(state: &State, instance: &Instance) -> Option<Step> {
+    let sleep = instance
+        .sleep
+        .as_ref()
+        .filter(|_| instance.is_held_asleep())?;
+    if !super::is_limited(state, instance) {
+        return Some(Step::Release);
+    }
+    if !instance.is_up() {
+        return Some(Step::Stop);
+    }
+    let is_awake = !sleep.last.is_asleep;
+    let has_failed = is_awake && sleep.pending.is_none() && !sleep.last.problem.is_empty();
+    // A request's number is its time. A host that was out of reach gets the whole time again.
+    let node = state
+        .nodes
+        .get(&instance.node)
+        .filter(|node| node.reachable)?;
+    let asked_at = TimestampMs(sleep.pending.unwrap_or(0).max(sleep.last.at_ms));
+    let is_overdue = is_awake
+        && state.time.since_ms(asked_at.max(node.reachable_since)) > SAVE_MS
+        && moves::of_instance(state, instance.id).is_none();
+    if has_failed || is_overdue {
+        return Some(Step::Stop);
+    }
+    (sleep.request != Request::SleepUntilWoken).then_some(Step::SleepAgain)
+}
+
+/// Returns the commands that the leader must propose.
+pub(crate) fn plan(state: &State) -> impl Iterator<Item = Command> {
+    let held = state
+        .derived
+        .held_asleep
+        .iter()
+        .filter_map(|id| state.instances.get(id));
+    held.filter(|instance| due_step(state, instance).is_some())
+        .map(|instance| Command::ReviewHold(instance.id))
+}
+
+/// Takes the step that is due, if there is one.
+pub(crate) fn review(state: &mut State, id: InstanceId) -> Result<Outcome, Refusal> {
+    let Some(instance) = state.instances.get(&id).cloned() else {
+        return Ok(Outcome::Done);
+    };
+    match due_step(state, &instance) {
+        None => {}
+        Some(Step::Release) => release(state, instance),
+        Some(Step::SleepAgain) => super::hibernate_again(state, id),
+        Some(Step::Stop) => power::stop_for_limit(state, instance),
+    }
+    Ok(Outcome::Done)
+}
+
+fn release(state: &mut State, mut instance: Instance) {
+    let sleep = instance.sleep.get_or_insert_default();
+    let request = sleep.after_hold.take().unwrap_or_default();
+    sleep.ask(request, state.time);
+    if instance.is_up() && !instance.is_asleep() {
+        super::continue_run(state, &mut instance, state.time);
+    }
+    instance::store(state, instance);
+}
