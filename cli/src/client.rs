@@ -1,6 +1,8 @@
 //! Builds the API client from the flags and the current context.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use nube_client::error::Result;
 use nube_client::{Client, Options};
@@ -41,5 +43,16 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
         request_id: global.request_id.clone(),
         notify: |text| eprintln!("{}", escape(text)),
     })
-    .map(|client| client.on_warning(|text| crate::output::progress::warn(&text)))
+    .map(|client| client.on_warning(warn_once()))
+}
+
+/// Returns a handler that prints each warning once, because a request repeats those of its preview.
+fn warn_once() -> impl Fn(String) {
+    let printed = Mutex::new(BTreeSet::new());
+    move |text| {
+        let mut printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
+        if printed.insert(text.clone()) {
+            crate::output::progress::warn(&text);
+        }
+    }
 }

@@ -11,6 +11,7 @@ use flate2::write::GzEncoder;
 
 const STYLE: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 
 /// A file of a package that `build.rs` has unpacked.
 macro_rules! package {
@@ -32,6 +33,21 @@ macro_rules! icon {
 }
 pub(crate) use icon;
 
+/// The file of an operating system's logo, from Font Logos.
+macro_rules! logo {
+    ($name:literal) => {
+        (
+            $name,
+            SVG,
+            &[include_str!(concat!(
+                env!("OUT_DIR"),
+                "/font-logos/vectors/",
+                $name
+            ))],
+        )
+    };
+}
+
 /// A file's name, its content type, and the parts of its content.
 type File = (&'static str, &'static str, &'static [&'static str]);
 
@@ -47,6 +63,7 @@ const FILES: &[File] = &[
             include_str!("../assets/parts.css"),
             include_str!("../assets/tables.css"),
             include_str!("../assets/forms.css"),
+            include_str!("../assets/marks.css"),
         ],
     ),
     (
@@ -81,15 +98,29 @@ const FILES: &[File] = &[
             package!("addon-fit/lib/addon-fit.js"),
         ],
     ),
-    (
-        "icon.svg",
-        "image/svg+xml",
-        &[include_str!("../assets/icon.svg")],
-    ),
+    ("icon.svg", SVG, &[include_str!("../assets/icon.svg")]),
+    logo!("almalinux.svg"),
+    logo!("alpine.svg"),
+    logo!("archlinux.svg"),
+    logo!("centos.svg"),
+    logo!("debian.svg"),
+    logo!("fedora.svg"),
+    logo!("freebsd.svg"),
+    logo!("nixos.svg"),
+    logo!("opensuse.svg"),
+    logo!("rocky-linux.svg"),
+    logo!("ubuntu.svg"),
+    logo!("tux.svg"),
+    ("windows.svg", SVG, &[icon!("grid-2x2")]),
+    ("other-system.svg", SVG, &[icon!("disc-3")]),
     (
         "icons-license.txt",
         "text/plain; charset=utf-8",
-        &[package!("lucide-static/LICENSE")],
+        &[
+            package!("lucide-static/LICENSE"),
+            "\nFont Logos:\n\n",
+            package!("font-logos/LICENSE"),
+        ],
     ),
 ];
 

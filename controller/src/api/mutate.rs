@@ -9,30 +9,24 @@
 //! The local view may be older than what the client has seen elsewhere, so a refusal based on it is
 //! never returned. Instead, the steps are repeated after a linearizable read.
 
+mod attempt;
+
 use std::ops::Deref;
 
 use futures::future::BoxFuture;
 use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON, Mutation};
-use nube_state::cluster::version;
-use nube_state::command::Labeled;
-use nube_state::{
-    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply, request,
-};
-use nube_types::{Labels, RequestId};
+use nube_state::{AccessRole, Command, Outcome, Request as StateRequest, Resource, State, request};
+use nube_types::{Labels, ProjectId, RequestId};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::billing::quote;
+use self::attempt::Attempt;
 use super::resolve;
 use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
-use crate::replica::propose;
 use crate::replica::view::View;
-use crate::wire::{Reply, field, status};
-
-/// Attempts at a contended placement before the error is returned.
-const ATTEMPTS: usize = 20;
+use crate::wire::{Reply, status};
 
 /// What a caller may ask of any mutation.
 struct Options {
@@ -40,17 +34,24 @@ struct Options {
     dry_run: bool,
     /// Labels for the result, by kind. They are set in the same log entry.
     labels: Vec<(&'static str, Labels)>,
-    review: Review,
 }
 
-/// Adds warnings about a change, given the state after it and its outcome.
-type Review = fn(&State, &Outcome);
+/// The result of a change. For a retry, the state may include later changes too.
+pub struct Applied<'a> {
+    pub state: &'a State,
+    pub project: ProjectId,
+    pub outcome: &'a Outcome,
+}
+
+/// Adds warnings about a change, given its request and its result.
+type Review<T> = fn(&T, &Applied<'_>);
 
 /// A request message with its idempotency data.
 pub struct Change<T> {
     message: T,
     request: StateRequest,
     options: Options,
+    review: Review<T>,
 }
 
 impl<T> Deref for Change<T> {
@@ -78,6 +79,7 @@ impl<T> Change<T> {
                 labels: Vec::new(),
                 ..self.options
             },
+            review: |_, _| {},
         }
     }
 
@@ -90,9 +92,18 @@ impl<T> Change<T> {
     }
 
     /// Has `review` look at the result, also at that of a dry run or a retry.
-    pub fn reviewed_by(mut self, review: Review) -> Self {
-        self.options.review = review;
+    pub fn reviewed_by(mut self, review: Review<T>) -> Self {
+        self.review = review;
         self
+    }
+
+    fn add_warnings(&self, state: &State, outcome: &Outcome) {
+        let applied = Applied {
+            state,
+            project: self.request.project,
+            outcome,
+        };
+        (self.review)(&self.message, &applied);
     }
 
     pub fn is_dry_run(&self) -> bool {
@@ -191,11 +202,7 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
     let labels = given
         .map(|(kind, labels)| (kind, std::mem::take(labels)))
         .collect();
-    let options = Options {
-        dry_run,
-        labels,
-        review: |_, _| {},
-    };
+    let options = Options { dry_run, labels };
     let mut request = StateRequest {
         project: caller.project,
         id,
@@ -216,6 +223,7 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
             message,
             request,
             options,
+            review: |_, _| {},
         },
     ))
 }
@@ -276,6 +284,7 @@ pub async fn remembered<T>(
         return Ok(None);
     };
     let outcome = accept(outcome)?;
+    change.add_warnings(&state, &outcome);
     change.end_dry_run()?;
     Ok(Some(Done {
         revision: state.index,
@@ -312,176 +321,14 @@ pub fn mutate<'a, T: Sync>(
         options: &change.options,
         permit,
         command: Box::new(command),
+        add_warnings: Box::new(|state, outcome| change.add_warnings(state, outcome)),
     };
     Box::pin(attempt.run_and_review())
-}
-
-/// Builds a handler's command for a given state.
-type BuildCommand<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
-
-struct Attempt<'a> {
-    context: &'a Context,
-    request: StateRequest,
-    options: &'a Options,
-    permit: &'a Permit,
-    command: Box<BuildCommand<'a>>,
-}
-
-enum Step {
-    /// The stored outcome of a retried request.
-    Known(Outcome),
-    Propose(Box<Command>),
-    /// The local view may be too old to decide.
-    ReadNewest,
-}
-
-impl Attempt<'_> {
-    async fn run_and_review(self) -> Result<Done, Status> {
-        let review = self.options.review;
-        let done = self.run().await?;
-        review(&done.state, &done.outcome);
-        Ok(done)
-    }
-
-    /// Proposes the command until it is committed, refused for good, or out of attempts.
-    async fn run(self) -> Result<Done, Status> {
-        if self.options.dry_run {
-            let state = self.context.read().await?;
-            return Err(match self.preview(&state)? {
-                Some(after) => status::with_metadata(
-                    &dry_run_passed(),
-                    quote::metadata(&state, &after, self.permit.project),
-                ),
-                None => dry_run_passed(),
-            });
-        }
-        // `is_newest`: the state includes everything that was acknowledged before the call.
-        let mut state = self.context.views.now();
-        let mut is_newest = false;
-        let mut refused = Refusal::RequestIdReused;
-        for _ in 0..ATTEMPTS {
-            let mut step = self.step(&state, is_newest)?;
-            if matches!(step, Step::ReadNewest) {
-                state = self.context.read().await?;
-                is_newest = true;
-                step = self.step(&state, is_newest)?;
-            }
-            let command = match step {
-                Step::Propose(command) => command,
-                Step::Known(outcome) => {
-                    let revision = state.index;
-                    let outcome = accept(outcome)?;
-                    return Ok(Done {
-                        revision,
-                        outcome,
-                        state,
-                    });
-                }
-                Step::ReadNewest => continue,
-            };
-            let by = (self.permit.actor.clone(), self.permit.source.clone());
-            let proposer = &self.context.proposer;
-            let committed = proposer.submit(by, Some(self.request), *command).await;
-            let committed = committed.map_err(|error| error.status())?;
-            // This view includes the entry, and therefore everything from before the call.
-            state = self.context.views.now();
-            match committed.outcome {
-                Outcome::Refused(refusal) if is_worth_repeating(&refusal, is_newest) => {
-                    refused = refusal;
-                    is_newest = true;
-                }
-                outcome => {
-                    return Ok(Done {
-                        revision: committed.index,
-                        outcome: accept(outcome)?,
-                        state,
-                    });
-                }
-            }
-        }
-        Err(status::from_refusal(&refused))
-    }
-
-    /// Returns the state after the command, unless the request was performed before.
-    fn preview(&self, state: &State) -> Result<Option<State>, Status> {
-        match self.step(state, true)? {
-            Step::Propose(command) => match version::needed(&command) {
-                needed if needed > version::current(state) => {
-                    Err(propose::Error::TooNew(needed).status())
-                }
-                _ => {
-                    let previewed = apply::previewed_with_outcome(state, &command);
-                    let (after, outcome) =
-                        previewed.map_err(|refusal| status::from_refusal(&refusal))?;
-                    (self.options.review)(&after, &outcome);
-                    Ok(Some(after))
-                }
-            },
-            Step::Known(outcome) => accept(outcome).map(|_| None),
-            Step::ReadNewest => Ok(None),
-        }
-    }
-
-    /// The cluster's operators can still work in a suspended project.
-    fn unless_suspended(&self, state: &State, command: Command) -> Result<Command, Status> {
-        if self.permit.cell_role.is_none() {
-            let checked = nube_state::billing::account::suspension::check(
-                state,
-                self.permit.project,
-                &command,
-            );
-            checked.map_err(|refusal| status::from_refusal(&refusal))?;
-        }
-        Ok(command)
-    }
-
-    /// Wraps the command, so that the same log entry also sets the request's labels.
-    fn labeled(&self, command: Command) -> Result<Command, Status> {
-        if self.options.labels.is_empty() {
-            return Ok(command);
-        }
-        let labels = self.options.labels.iter().map(|(kind, labels)| {
-            Ok((super::label::kind(kind)?, field::labels("labels", labels)?))
-        });
-        Ok(Command::Labeled(Box::new(Labeled {
-            project: self.permit.project,
-            command,
-            labels: labels.collect::<Result<_, Status>>()?,
-        })))
-    }
-
-    /// Decides on one view whether to replay a stored outcome, to propose, or to read a newer view.
-    fn step(&self, state: &State, is_newest: bool) -> Result<Step, Status> {
-        match recall(state, &self.request, self.permit) {
-            Ok(None) => {}
-            // This controller may not know of a revocation yet.
-            _ if !is_newest => return Ok(Step::ReadNewest),
-            Ok(Some(outcome)) => return Ok(Step::Known(outcome)),
-            Err(ended) => return Err(ended),
-        }
-        let command =
-            (self.command)(state).and_then(|command| self.unless_suspended(state, command));
-        match command.and_then(|command| self.labeled(command)) {
-            Ok(command) => Ok(Step::Propose(Box::new(command))),
-            Err(refused) if !is_newest && rests_on_state(&refused) => Ok(Step::ReadNewest),
-            Err(refused) => Err(refused),
-        }
-    }
 }
 
 /// Returns whether a newer state could lift the refusal. An invalid argument is always invalid.
 fn rests_on_state(refused: &Status) -> bool {
     refused.code() != Code::InvalidArgument
-}
-
-/// Whether the command lost a race, or its ids came from a stale view and the names may now resolve
-/// differently.
-fn is_worth_repeating(refusal: &Refusal, was_newest: bool) -> bool {
-    match refusal {
-        Refusal::StalePlacement { .. } | Refusal::StaleName { .. } | Refusal::IdTaken(_) => true,
-        Refusal::NotFound { .. } | Refusal::WrongState { .. } => !was_newest,
-        _ => false,
-    }
 }
 
 /// Turns a refusal into an error, and passes any other outcome on.

@@ -1,19 +1,25 @@
 //! Warnings about a request that succeeds, but may not do what its caller expects. A handler adds
 //! them at any point of a call, and the authorization layer sends them as response headers.
+//!
+//! A retry builds no command, so its warnings come from a review of the result: see
+//! [`super::mutate::Change::reviewed_by`].
 
 use std::cell::RefCell;
 
 use nube_present::resource::network::exposed_port;
 use nube_proto::v1;
+use nube_state::command::RegisterImage;
 use nube_state::network::network;
+use nube_state::storage::image::UserDataSupport;
 use nube_state::storage::volume;
-use nube_state::{Image, Instance, Outcome, State};
-use nube_types::InstanceId;
-use nube_types::{ExposedPortId, ProjectId};
+use nube_state::{Datasource, DiskUse, Image, Instance, Outcome, State};
+use nube_types::{ExposedPortId, ImageId, InstanceId, ProjectId};
 use tonic::codegen::http::{HeaderMap, Response};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use super::mutate::Applied;
 use super::network::path;
+use super::resolve;
 use crate::wire::convert;
 
 /// Together these stay below the 8 KiB of metadata that gRPC clients accept by default.
@@ -60,14 +66,90 @@ pub fn add(text: impl Into<String>) {
     });
 }
 
-/// Warns of what keeps people from reaching new instances. All of one launch are alike.
-pub fn review_launch(state: &State, outcome: &Outcome) {
-    let Outcome::Instances(ids) = outcome else {
+/// Returns the first instance of a change. All of one launch are alike.
+pub fn first_instance<'a>(applied: &Applied<'a>) -> Option<&'a Instance> {
+    match applied.outcome {
+        Outcome::Instances(ids) => applied.state.instances.get(ids.first()?),
+        _ => None,
+    }
+}
+
+pub fn review_launch(request: &v1::LaunchInstancesRequest, applied: &Applied<'_>) {
+    let Some(instance) = first_instance(applied) else {
         return;
     };
-    let Some(instance) = ids.first().and_then(|id| state.instances.get(id)) else {
-        return;
-    };
+    if let Some(image) = applied.state.images.get(&instance.image) {
+        if_user_data_is_ignored(&request.user_data, image);
+    }
+    if_unreachable(applied.state, instance);
+}
+
+pub fn review_clone(request: &v1::CloneInstanceRequest, applied: &Applied<'_>) {
+    if let Some(clone) = first_instance(applied) {
+        review_copy(applied, &request.instance, clone.image, "clone");
+        if_unreachable(applied.state, clone);
+    }
+}
+
+pub fn review_snapshot(request: &v1::CreateSnapshotRequest, applied: &Applied<'_>) {
+    // The ids of a snapshot and of its image have the same digits.
+    if let Outcome::Made(digits) = applied.outcome {
+        review_copy(applied, &request.instance, ImageId(*digits), "snapshot");
+    }
+}
+
+pub fn review_created_image(request: &v1::CreateImageRequest, applied: &Applied<'_>) {
+    if let Outcome::Image(image) = applied.outcome {
+        review_copy(applied, &request.instance, *image, "image");
+    }
+}
+
+pub fn review_registered_image(_: &v1::RegisterImageRequest, applied: &Applied<'_>) {
+    if let Outcome::Image(id) = applied.outcome
+        && let Some(image) = applied.state.images.get(id)
+    {
+        if_host_key_is_ignored(&image.spec);
+    }
+}
+
+/// `image` holds the disk of the instance that `source` names.
+fn review_copy(applied: &Applied<'_>, source: &str, image: ImageId, copy: &str) {
+    review_source(applied, source, copy);
+    if let Some(image) = applied.state.images.get(&image) {
+        if_crash_consistent(image.spec.disk_use);
+    }
+}
+
+/// Warns of the volumes that a copy lacks, if `source` still names an instance.
+pub fn review_source(applied: &Applied<'_>, source: &str, copy: &str) {
+    if let Ok(instance) = resolve::instance(applied.state, applied.project, source) {
+        if_volumes_are_left_out(applied.state, instance.id, copy);
+    }
+}
+
+pub fn if_crash_consistent(disk_use: DiskUse) {
+    if disk_use == DiskUse::WrittenTo {
+        add(
+            "the copy is only crash-consistent, as a power cut would leave the disk: no guest \
+             agent answered. Install qemu-guest-agent in the guest, or stop it first",
+        );
+    }
+}
+
+/// cloud-init's EC2 datasource reads no vendor data, which is how the host key is delivered.
+pub fn if_host_key_is_ignored(image: &RegisterImage) {
+    let support = image.hints.as_ref().and_then(|hints| hints.user_data);
+    let is_nube_image = support == Some(UserDataSupport::Scripts);
+    if image.datasource == Datasource::Ec2 && !is_nube_image {
+        add(
+            "with --datasource ec2 cloud-init makes its own SSH host key, which `cloudctl ssh` \
+             refuses; leave the option out unless the image cannot read NoCloud",
+        );
+    }
+}
+
+/// Warns of what keeps people from reaching a new instance.
+fn if_unreachable(state: &State, instance: &Instance) {
     let shown = convert::instance(state, instance, false);
     // User-data may bring keys of its own.
     let needs_key = !shown.has_user_data
@@ -84,8 +166,9 @@ pub fn review_launch(state: &State, outcome: &Outcome) {
     }
 }
 
-pub fn review_exposed_port(state: &State, outcome: &Outcome) {
-    if let Outcome::Made(id) = outcome
+pub fn review_exposed_port(_: &v1::ExposePortRequest, applied: &Applied<'_>) {
+    let state = applied.state;
+    if let Outcome::Made(id) = applied.outcome
         && let Some(port) = state.exposed_ports.get(&ExposedPortId(*id))
     {
         if_blocked(

@@ -6,6 +6,7 @@ use nube_proto::v1::{
 };
 
 use crate::placement;
+use crate::resource::cluster::event::{actor, is_restart};
 use crate::text::{enum_word, escape, mib, time};
 
 /// The API reports a paused VM as running, with a stage of its own.
@@ -200,6 +201,9 @@ fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<Strin
     let mut lines = Vec::new();
     let mut previous_actor = None;
     let mut created = false;
+    let is_restore = entry
+        .iter()
+        .any(|event| event.action == "instance.restored");
     for event in entry {
         if is_creation(event) && !created {
             created = true;
@@ -212,6 +216,9 @@ fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<Strin
         }
         match event.action.as_str() {
             "instance.launch" => {}
+            _ if is_restore && is_restart(event) => {
+                lines.push("it restarts for the restore".to_owned())
+            }
             _ if is_replacement(event) => {
                 lines.push(sentence(event));
                 lines.extend(placement.iter().flat_map(|placement| placed(placement)));
@@ -238,12 +245,12 @@ fn launched(event: &Event, detail: &str) -> String {
         "" => String::new(),
         detail => format!(": {detail}"),
     };
-    format!("{} launched it{from}{detail}", event.actor)
+    format!("{} launched it{from}{detail}", actor(event))
 }
 
 /// Who did what, and why.
 fn sentence(event: &Event) -> String {
-    let actor = match event.actor.as_str() {
+    let actor = match actor(event) {
         "" => "the control plane",
         actor => actor,
     };
@@ -256,6 +263,9 @@ fn sentence(event: &Event) -> String {
         "instance.wake" => format!("{actor} asked to wake it"),
         "instance.delete" => format!("{actor} asked to delete it"),
         "instance.exec" => format!("{actor} ran a command in it"),
+        "instance.restore" => format!("{actor} asked to restore it"),
+        "instance.rebuild" => format!("{actor} asked to rebuild it"),
+        "instance.restored" => return format!("restoring its data: {}", event.detail),
         // The detail is the state and its reason.
         "instance.state" => match event.detail.as_str() {
             "" => format!("{actor} reported a new state"),

@@ -6,7 +6,7 @@ use nube_client::error::Result;
 use nube_client::event::newest;
 use nube_client::{Changes, Client, News};
 use nube_present::json::{json_line, yaml};
-use nube_present::resource::cluster::event::name;
+use nube_present::resource::cluster::event::{actor, name};
 use nube_present::text::{escape, time};
 use nube_proto::v1::change::Object;
 use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest};
@@ -75,7 +75,7 @@ fn matches_filter(event: &Event, args: &Events) -> bool {
     let about = |name: &String| event.resource_id == *name || event.resource_name == *name;
     args.actor
         .as_ref()
-        .is_none_or(|actor| event.actor == *actor)
+        .is_none_or(|actor| event.actor == *actor || event.actor_email == *actor)
         && args.resource.as_ref().is_none_or(about)
 }
 
@@ -93,7 +93,7 @@ fn line(event: &Event) -> String {
         detail => format!(": {detail}"),
     };
     let time = time(event.time_ms);
-    let actor = &event.actor;
+    let actor = actor(event);
     format!("{time}  {actor}  {}  {}{detail}", event.action, name(event))
 }
 
@@ -135,6 +135,7 @@ pub mod test {
                 _ => ReasonCode::Unspecified,
             }
             .into(),
+            ..Event::default()
         }
     }
 

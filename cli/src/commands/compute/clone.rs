@@ -9,7 +9,6 @@ use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 use super::{identity, launch};
 use crate::commands::App;
 use crate::commands::compute::instance::args::{Clone, Wait};
-use crate::commands::storage::image;
 
 pub async fn run(app: &App, args: Clone) -> Result<()> {
     let client = app.client()?;
@@ -30,12 +29,6 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
     launch::follow_all(app, &client, answer, args.wait, args.wait_timeout).await?;
     if args.wait == Wait::Ssh {
         check(&client, &clones).await?;
-    }
-    // The image belongs to the clones and may already have been deleted with them.
-    if let Some(clone) = clones.first()
-        && let Ok(image) = image::get(&client, clone.image_id.clone()).await
-    {
-        crate::commands::storage::snapshot::warn_if_crash_consistent(image.disk_use());
     }
     Ok(())
 }

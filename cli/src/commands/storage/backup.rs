@@ -19,8 +19,8 @@ use nube_proto::v1::{
 use nube_types::{Labels, VolumeId};
 
 use self::args::{Backup as Verb, Take};
+use super::volume;
 use super::volume::args::{Create, Limits};
-use super::{snapshot, volume};
 use crate::commands::App;
 use crate::commands::cluster::operation;
 use crate::commands::compute::instance;
@@ -109,7 +109,6 @@ pub async fn create(
     operation::follow_all(client, &mut operations, take.wait).await?;
     let [ended] = operations;
     let backup = get(client, ended.backup_id).await?;
-    snapshot::warn_if_crash_consistent(backup.disk_use());
     app.output.details(&backup)
 }
 

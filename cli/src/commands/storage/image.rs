@@ -18,7 +18,6 @@ use nube_proto::v1::{
 use nube_types::Labels;
 
 use self::args::{Image as Verb, ImportOptions};
-use super::snapshot;
 use crate::commands::App;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -36,7 +35,6 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             version,
         } => {
             let image = create(&client, name, from, version).await?;
-            snapshot::warn_if_crash_consistent(image.disk_use());
             app.output.details(&image)
         }
         Verb::Import { .. } | Verb::Catalog(_) => Ok(()),

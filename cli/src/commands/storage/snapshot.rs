@@ -9,8 +9,8 @@ use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::text::escape;
 use nube_proto::v1::{
-    CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, DiskUse, GetSnapshotRequest,
-    Instance, InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
+    CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, GetSnapshotRequest, Instance,
+    InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
 };
 
 use self::args::Snapshot as Verb;
@@ -19,11 +19,7 @@ use crate::commands::App;
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let snapshot = match verb {
-        Verb::Create { name, from } => {
-            let snapshot = create(&client, name, from).await?;
-            warn_if_crash_consistent(snapshot.disk_use());
-            snapshot
-        }
+        Verb::Create { name, from } => create(&client, name, from).await?,
         Verb::Restore {
             snapshot,
             wait,
@@ -108,21 +104,12 @@ async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
     app.output.line(&done, &text)
 }
 
-pub fn warn_if_crash_consistent(disk_use: DiskUse) {
-    if disk_use == DiskUse::WrittenTo {
-        crate::output::progress::warn(
-            "the copy is only crash-consistent, as a power cut would leave the disk: no guest \
-             agent answered. Install qemu-guest-agent in the guest, or stop it first",
-        );
-    }
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
     use crate::golden::details;
     use crate::output::table::{Style, list};
-    use nube_proto::v1::Blob;
+    use nube_proto::v1::{Blob, DiskUse};
 
     #[test]
     fn snapshots_are_golden() {

@@ -33,6 +33,8 @@ pub struct Choice {
     pub value: String,
     pub label: String,
     pub detail: String,
+    /// The asset with the mark of an operating system.
+    pub mark: Option<&'static str>,
     /// Why it cannot be chosen.
     pub obstacle: Option<String>,
 }
@@ -43,12 +45,21 @@ impl Choice {
             value: value.to_string(),
             label: label.to_string(),
             detail: String::new(),
+            mark: None,
             obstacle: None,
         }
     }
 
     pub fn plain(value: impl Display) -> Self {
         Self::new(&value, &value)
+    }
+
+    /// Adds the mark of the operating system that the value names.
+    pub fn with_system_mark(self) -> Self {
+        Self {
+            mark: Some(super::system_mark(&self.value)),
+            ..self
+        }
     }
 
     pub fn detail(self, text: impl Display) -> Self {

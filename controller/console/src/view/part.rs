@@ -124,6 +124,8 @@ pub struct Value {
     /// The id with which a checkbox selects the value's row.
     pub selects: Option<String>,
     pub badge: Option<Tone>,
+    /// The asset with the mark of an operating system.
+    pub mark: Option<&'static str>,
     pub is_code: bool,
     pub is_sentence: bool,
     /// A smaller second line.

@@ -15,7 +15,9 @@ impl Value {
         let text = value.brief.unwrap_or(value.text);
         // A terminal shows a dash for no value, and the console nothing. Items become chips.
         let has_text = text != "-" && value.items.is_empty();
+        let is_image = matches!(value.link, Some(("image", _)));
         Self {
+            mark: is_image.then(|| super::system_mark(&text)),
             text: if has_text { text } else { String::new() },
             path: value.link.map(|(kind, id)| place_of(kind, &id)),
             badge: value.tone,

@@ -37,9 +37,16 @@ fn matches(message: &v1::ListEventsRequest, id: &str, event: &Event) -> bool {
     matches_resource && matches_actor
 }
 
-/// Converts an event. Tenants see only the kind of a cluster component, whose name reveals a host.
-fn convert_event(caller: &Caller, event: &Event) -> v1::Event {
-    convert::event(event, caller.sees_hosts())
+/// Returns the actor that a person's e-mail address stands for, if the caller may see the address.
+fn actor_with_email(state: &State, caller: &Caller, email: &str) -> Option<String> {
+    if !email.contains('@') {
+        return None;
+    }
+    let principal = state.principals.iter().find(|principal| {
+        convert::visible_email(state, principal, Some(caller.project), caller.sees_hosts())
+            == Some(email)
+    })?;
+    Some(format!("user/{}", principal.name))
 }
 
 /// Parses `REVISION.ORDINAL`, the position of the oldest event on the previous page.
@@ -96,7 +103,7 @@ fn page(
     Ok(v1::ListEventsResponse {
         events: events
             .iter()
-            .map(|event| convert_event(caller, event))
+            .map(|event| convert::event(state, event, caller.sees_hosts()))
             .collect(),
         next_page_token: next_page_token.unwrap_or_default(),
         revision: state.index,
@@ -110,13 +117,16 @@ impl EventService for Service {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Reply<v1::ListEventsResponse> {
-        let (caller, message) = auth::take(request)?;
+        let (caller, mut message) = auth::take(request)?;
         let size = field::page_size(message.page_size)?;
         let before = parse_token(&message.page_token)?;
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
         let only_project = caller.scope(message.all_projects)?;
         let state = self.context.read().await?;
+        if let Some(actor) = actor_with_email(&state, &caller, &message.actor) {
+            message.actor = actor;
+        }
         let reading_caller = caller.clone();
         let work = move |reader: &mut Reader<'_>| {
             page(

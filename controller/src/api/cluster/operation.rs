@@ -5,11 +5,11 @@ use nube_proto::v1::operation_service_server::OperationService;
 use nube_state::cluster::operation::moves::begin;
 use nube_state::command::{EvacuateNode, MoveInstance};
 use nube_state::{Command, Kind, Operation, State};
-use nube_types::OperationId;
+use nube_types::{BackupId, OperationId};
 use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, Done, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::reconcile::moves::{self, Target};
@@ -25,6 +25,12 @@ pub(crate) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
 }
 
 fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Operation> {
+    // How a disk was copied is known only once its backup exists, with the operation's digits.
+    if operation.as_backup().is_some()
+        && let Some(backup) = state.backups.get(&BackupId(operation.id.0))
+    {
+        warning::if_crash_consistent(backup.disk_use);
+    }
     let message = storage::operation(state, operation, caller.sees_hosts());
     Ok(Response::new(message))
 }

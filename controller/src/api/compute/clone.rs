@@ -45,6 +45,7 @@ pub async fn clone(
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
     }
+    // A dry run ends before the copy, so it has no result to review.
     warning::if_volumes_are_left_out(&state, source.id, "clone");
 
     // Copy the disk, and register the copy as an image.

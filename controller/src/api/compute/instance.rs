@@ -171,7 +171,7 @@ impl InstanceService for Service {
         request: Request<v1::CloneInstanceRequest>,
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
-        let change = change.reviewed_by(warning::review_launch);
+        let change = change.reviewed_by(warning::review_clone);
         let done = clone::clone(&self.context, &permit, &change).await?;
         launched(&done, &permit)
     }

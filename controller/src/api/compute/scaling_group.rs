@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::launch;
 use crate::api::mutate::{self, Done, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::wire::{Reply, convert, field, page, status};
@@ -260,6 +260,15 @@ fn update(
     })))
 }
 
+fn review(template: Option<&v1::LaunchInstancesRequest>, applied: &mutate::Applied<'_>) {
+    // The image may have been deleted before a retry.
+    if let Some(template) = template
+        && let Ok(image) = launch::image(applied.state, applied.project, template)
+    {
+        warning::if_user_data_is_ignored(&template.user_data, image);
+    }
+}
+
 #[tonic::async_trait]
 impl ScalingGroupService for Service {
     async fn create_scaling_group(
@@ -267,6 +276,8 @@ impl ScalingGroupService for Service {
         request: Request<v1::CreateScalingGroupRequest>,
     ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
+        let change =
+            change.reviewed_by(|request, applied| review(request.template.as_ref(), applied));
         // The template keeps the image version and the key that the names mean now.
         self.context.read().await?;
         let command = |state: &State| create(&self.context, state, &permit, &change);
@@ -314,6 +325,8 @@ impl ScalingGroupService for Service {
         request: Request<v1::UpdateScalingGroupRequest>,
     ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
+        let change =
+            change.reviewed_by(|request, applied| review(request.template.as_ref(), applied));
         // An image's name must mean its newest version.
         self.context.read().await?;
         let command = |state: &State| update(&self.context, state, &permit, &change);

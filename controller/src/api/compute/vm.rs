@@ -44,6 +44,15 @@ impl Service {
         read: for<'a> fn(&'a M, &State, ProjectId) -> MediaRequest<'a>,
     ) -> Reply<v1::Instance> {
         let (permit, message) = mutate::take(request)?;
+        self.commit(permit, message, read).await
+    }
+
+    async fn commit<M: Mutation>(
+        &self,
+        permit: auth::Permit,
+        message: mutate::Change<M>,
+        read: for<'a> fn(&'a M, &State, ProjectId) -> MediaRequest<'a>,
+    ) -> Reply<v1::Instance> {
         // A stale view could resolve a name to another instance or an older image.
         self.context.read().await?;
         let project = permit.project;
@@ -88,6 +97,19 @@ fn rescue_image(state: &State, project: ProjectId, named: &str) -> Result<ImageI
         .find_map(|name| image::find(state, project, name));
     let rule = "the project has no image `rescue`; `cloudctl image build rescue` makes it";
     Ok(image.ok_or_else(|| status::invalid("image", rule))?.id)
+}
+
+fn review_rescue(_: &v1::RescueInstanceRequest, applied: &mutate::Applied<'_>) {
+    let Some(instance) = warning::first_instance(applied) else {
+        return;
+    };
+    warning::if_without_key(instance);
+    let image = instance
+        .rescue()
+        .and_then(|id| applied.state.images.get(&id));
+    if image.is_some_and(|image| image.name().as_str() == "micro") {
+        warning::add(MICRO_IS_LIMITED);
+    }
 }
 
 #[tonic::async_trait]
@@ -170,16 +192,10 @@ impl VmService for Service {
         &self,
         request: Request<v1::RescueInstanceRequest>,
     ) -> Reply<v1::Instance> {
-        self.change(request, |message, state, project| {
+        let (permit, message) = mutate::take(request)?;
+        let message = message.reviewed_by(review_rescue);
+        self.commit(permit, message, |message, state, project| {
             let image = rescue_image(state, project, &message.image)?;
-            warning::if_without_key(resolve::instance(state, project, &message.instance)?);
-            if state
-                .images
-                .get(&image)
-                .is_some_and(|image| image.name().as_str() == "micro")
-            {
-                warning::add(MICRO_IS_LIMITED);
-            }
             Ok((&message.instance, Change::Rescue(image), message.force))
         })
         .await

@@ -14,7 +14,7 @@ use nube_types::{OperationId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use crate::api::cluster::operation;
-use crate::api::mutate::{self, mutate};
+use crate::api::mutate::{self, Applied, mutate};
 use crate::api::resolve;
 use crate::api::warning;
 use crate::auth;
@@ -64,14 +64,13 @@ fn all_disks(is_requested: bool, source: Option<&v1::BackupSource>) -> Result<bo
 
 /// Warns if the source is an instance, whose volumes a copy without `all_disks` lacks.
 fn warn_of_left_out(
-    state: &State,
-    project: ProjectId,
+    applied: &Applied<'_>,
     source: Option<&v1::BackupSource>,
+    all_disks: bool,
     copy: &str,
 ) {
-    let named = source.map(|source| resolve::instance(state, project, &source.instance));
-    if let Some(Ok(instance)) = named {
-        warning::if_volumes_are_left_out(state, instance.id, copy);
+    if !all_disks && let Some(source) = source {
+        warning::review_source(applied, &source.instance, copy);
     }
 }
 
@@ -82,12 +81,17 @@ impl BackupService for Service {
         request: Request<v1::CreateBackupRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(|request, applied| {
+            warn_of_left_out(
+                applied,
+                request.source.as_ref(),
+                request.all_disks,
+                "backup",
+            );
+        });
         let name = field::optional(&change.name, |name| field::name("name", name))?;
         let start = |state: &State| {
             let origin = origin(state, permit.project, change.source.as_ref())?;
-            if !change.all_disks {
-                warn_of_left_out(state, permit.project, change.source.as_ref(), "backup");
-            }
             Ok(Command::StartBackup(StartBackup {
                 operation: OperationId(rand::random()),
                 project: permit.project,
@@ -174,6 +178,14 @@ impl BackupService for Service {
         request: Request<v1::SetBackupScheduleRequest>,
     ) -> Reply<v1::BackupSchedule> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(|request, applied| {
+            warn_of_left_out(
+                applied,
+                request.source.as_ref(),
+                request.all_disks,
+                "schedule",
+            );
+        });
         let find = |state: &State| origin(state, permit.project, change.source.as_ref());
         let retention = Retention {
             hourly: change.keep_hourly,
@@ -182,9 +194,6 @@ impl BackupService for Service {
         };
         let set = |state: &State| {
             let origin = find(state)?;
-            if !change.all_disks {
-                warn_of_left_out(state, permit.project, change.source.as_ref(), "schedule");
-            }
             Ok(Command::SetBackupSchedule(SetBackupSchedule {
                 project: permit.project,
                 origin,

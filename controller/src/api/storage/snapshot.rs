@@ -90,6 +90,7 @@ impl SnapshotService for Service {
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Reply<v1::Snapshot> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(warning::review_snapshot);
         let name = field::name("name", &change.name)?;
         // Do not copy the disk for a retried request.
         if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
@@ -103,6 +104,7 @@ impl SnapshotService for Service {
         }
         let instance_id = instance.id;
         let version = format!("of {}", instance.name);
+        // A dry run ends before the copy, so it has no result to review.
         warning::if_volumes_are_left_out(&state, instance.id, "snapshot");
         let image = create::of_disk(
             &self.context,

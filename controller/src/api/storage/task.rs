@@ -22,7 +22,8 @@ use self::source::Source;
 use super::snapshot;
 use crate::api::cluster::operation;
 use crate::api::compute::{instance, stream};
-use crate::api::{mutate, resolve};
+use crate::api::mutate::{self, Applied};
+use crate::api::{resolve, warning};
 use crate::context::SharedContext;
 use crate::wire::{Reply, status};
 
@@ -60,6 +61,14 @@ async fn copy(
                 .map_ok(drop)
                 .await
         }
+    }
+}
+
+fn review_copy(request: &v1::StartCopyRequest, applied: &Applied<'_>) {
+    match &request.work {
+        Some(Work::Clone(work)) => warning::review_source(applied, &work.instance, "clone"),
+        Some(Work::Snapshot(work)) => warning::review_source(applied, &work.instance, "snapshot"),
+        Some(Work::Restore(_)) | None => {}
     }
 }
 
@@ -118,6 +127,7 @@ impl TaskService for Service {
     async fn start_copy(&self, request: Request<v1::StartCopyRequest>) -> Reply<v1::Operation> {
         let mut caller = request.extensions().clone();
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(review_copy);
         let work = change
             .work
             .clone()

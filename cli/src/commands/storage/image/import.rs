@@ -16,7 +16,7 @@ use nube_image::{DataDisk, Meter as _};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     Datasource, Firmware, Image, PreviewImageRequest, RegisterImageRequest, UploadBlobRequest,
-    UploadBlobResponse, UserDataSupport, upload_blob_request,
+    UploadBlobResponse, upload_blob_request,
 };
 use nube_types::limits::CHUNK_BYTES;
 use tokio::io::AsyncReadExt;
@@ -87,7 +87,7 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
     if let Some(prepared) = prepared.filter(|_| !options.dry_run) {
         prepared.finish(done.is_ok());
     }
-    done.inspect(warn_of_host_key)
+    done
 }
 
 fn disk_of(prepared: &nube_image::Prepared) -> Checked {
@@ -115,17 +115,6 @@ pub async fn release(
     let done = send(client, image, &[disk_of(&prepared)], progress).await;
     prepared.finish(done.is_ok());
     done
-}
-
-/// cloud-init's EC2 datasource reads no vendor data, which is how the host key is delivered.
-fn warn_of_host_key(image: &Image) {
-    let is_nube_image = image.user_data_support() == UserDataSupport::Scripts;
-    if image.datasource() == Datasource::Ec2 && !is_nube_image {
-        warn(
-            "with --datasource ec2 cloud-init makes its own SSH host key, which `cloudctl ssh` \
-             refuses; leave the option out unless the image cannot read NoCloud",
-        );
-    }
 }
 
 /// Runs the cluster's checks for a dry run. If the cluster does not answer, it only warns.

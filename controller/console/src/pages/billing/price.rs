@@ -278,6 +278,7 @@ fn edited_version(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     let price = visit.parse("price", Nanos::parse)?;
     let Nanos(price_nanos) =
         price.ok_or_else(|| Error::invalid("price", "A price is required."))?;
+    let cap = visit.parse("monthly_cap", Nanos::parse)?;
     let mut version = book.versions.last().cloned().unwrap_or_default();
     let resource = visit.parameter("id");
     let old = find(&version, &resource).cloned().unwrap_or_default();
@@ -285,6 +286,7 @@ fn edited_version(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     version.prices.push(Price {
         resource,
         price_nanos,
+        monthly_cap_nanos: cap.map_or(0, |cap| cap.0),
         unit: PriceUnit::Unspecified.into(),
         ..old
     });
@@ -293,6 +295,21 @@ fn edited_version(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
         .parse("effective_from_ms", parse_effective)?
         .unwrap_or(0);
     Ok(version)
+}
+
+/// Only a price per hour without free units or tiers can have a cap.
+fn cap_field(old: Option<&Price>, currency: &str) -> Option<Field> {
+    let old = old.cloned().unwrap_or_default();
+    let is_per_gib = matches!(old.unit(), PriceUnit::Gib | PriceUnit::GibHour);
+    if is_per_gib || old.free_units != 0 || !old.tiers.is_empty() {
+        return None;
+    }
+    let field = Field::text("monthly_cap", format!("Monthly cap ({currency})"))
+        .help("The most that one of these costs in a calendar month. Leave it empty for no cap.");
+    Some(match old.monthly_cap_nanos {
+        0 => field,
+        cap_nanos => field.initially(money(cap_nanos, 2)),
+    })
 }
 
 async fn change_form(visit: Visit) -> Result<Form> {
@@ -323,9 +340,12 @@ async fn change_form(visit: Visit) -> Result<Form> {
         .flag("--effective");
     let title = format!("Change the price of {resource}");
     let mut form = Form::new(title, "Change price", "price apply book.toml")
-        .summary("Earlier usage keeps its price. Caps, free units and tiers stay as they are.")
+        .summary("Earlier usage keeps its price. Free units and tiers stay as they are.")
         .parent("Prices", PATH)
-        .field(price)
+        .field(price);
+    form = cap_field(old, &book.currency)
+        .into_iter()
+        .fold(form, Form::field)
         .field(effective)
         .preview(Part::facts([("Before", describe(old, &book.currency))]));
     if let Ok(version) = edited_version(&visit, &book) {

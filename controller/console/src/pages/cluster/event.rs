@@ -21,15 +21,20 @@ pub fn cluster_path(resource: &str) -> String {
 async fn list(visit: Visit) -> Result<Page> {
     let resource = visit.get("resource");
     let all_projects = visit.is_checked("all");
+    let mut actor = visit.get("actor");
+    // The list shows a user's name without its kind.
+    if !actor.is_empty() && !actor.contains(['/', '@']) {
+        actor.insert_str(0, "user/");
+    }
     let mut command = Command::new("events")
-        .option("--actor", visit.get("actor"))
+        .option("--actor", &actor)
         .switch("--all-projects", all_projects);
     if !resource.is_empty() {
         command = command.argument(&resource);
     }
     let request = ListEventsRequest {
         resource,
-        actor: visit.get("actor"),
+        actor,
         all_projects,
         ..Default::default()
     };
@@ -43,7 +48,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .then(|| Field::select("all", "Scope", scopes));
     let filters = [
         Field::text("resource", "Resource").example("Name or id"),
-        Field::text("actor", "Actor").example("user/alice"),
+        Field::text("actor", "Actor").example("E-mail address or name"),
     ];
     let table = Table::from_views("Events", &list.events).continued(&visit, &list.next_page_token);
     let mut card = Card::untitled().with(Part::filter(&visit, filters.into_iter().chain(scope)));

@@ -107,6 +107,10 @@ async fn show(visit: Visit) -> Result<Page> {
         OperationState::Failed => Part::note(Tone::Bad, capitalized(&operation.problem)),
         _ => Part::text("It was cancelled."),
     };
+    let mut result = Card::untitled().with(progress);
+    for warning in visit.warnings.take() {
+        result = result.note(Tone::Warning, warning);
+    }
     let cancel = visit
         .button(Role::Member, "Cancel", path(&operation) + "/cancel")
         .disabled_if(!is_running(&operation), "It has ended");
@@ -115,7 +119,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .status(Value::from_view(operation.summary()))
         .button(cancel)
         .button(next.primary())
-        .card(Card::untitled().with(progress))
+        .card(result)
         .card(Card::new("Details").with(operation.details()))
         .command(Command::new("operation show").argument(&operation.id))
         .watch(&["operation"]))

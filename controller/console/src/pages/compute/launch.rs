@@ -30,6 +30,9 @@ use crate::view::for_browser;
 use crate::view::{Button, Choice, Command, Control, Field, Form, Part, Tone, Value};
 use crate::visit::{Role, Visit};
 
+/// More tiles would push the rest of the form out of sight, so they become a menu.
+const SYSTEM_TILES_MAX: usize = 18;
+
 pub fn routes() -> Vec<Route> {
     vec![Route::action("/instances/launch", form, launch)]
 }
@@ -274,7 +277,13 @@ async fn form(visit: Visit) -> Result<Form> {
     let mut form = Form::new("Launch a server", "Launch", command).parent("Servers", "/instances");
     // `images` is narrowed down to the versions of the chosen image, which decide the types.
     let mut images = image::launchable(&visit).await?;
-    let mut image = Field::select("image", "System", image::choices(&images))
+    let systems = image::choices(&images);
+    let control = match systems.len() {
+        1..=SYSTEM_TILES_MAX => Control::Radios,
+        _ => Control::Select,
+    };
+    let mut image = Field::new(control, "image", "System")
+        .choices(systems)
         .required()
         .argument();
     let chosen = image.clone().filled(&visit).value().to_owned();

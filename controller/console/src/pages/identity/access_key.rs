@@ -1,5 +1,7 @@
 //! Access keys: list, create and delete.
 
+mod example;
+
 use nube_client::error::{Error, Exit, Result};
 use nube_present::expiry::parse_ttl;
 use nube_present::text::role;
@@ -56,7 +58,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let table = Table::with_actions("Access keys", &list.access_keys, buttons)
         .paged(&visit, &list.next_page_token);
     let page = Page::new("Access keys")
-        .summary("Keys for this console, `cloudctl` and the API.")
+        .summary("Keys for this console, `cloudctl`, AWS tools and the API.")
         .list(table, create, "No access keys yet", next)
         .command(Command::new("access-key list"));
     Ok(match visit.has(Role::Operator) {
@@ -86,11 +88,21 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
         .with(key.details())
 }
 
-fn show_new(created: CreateAccessKeyResponse) -> Done {
-    let page = Page::new("New access key").parent("Access keys", PATH);
-    let card = secret(&created.access_key.unwrap_or_default(), &created.token);
-    let add_warning = |card: Card, warning| card.note(Tone::Warning, warning);
-    Done::show(page.card(created.warnings.into_iter().fold(card, add_warning)))
+fn show_new(visit: &Visit, created: &CreateAccessKeyResponse) -> Done {
+    for warning in &created.warnings {
+        visit.warnings.add(warning.clone());
+    }
+    let key = created.access_key.clone().unwrap_or_default();
+    let mut page = Page::new("New access key")
+        .parent("Access keys", PATH)
+        .card(secret(&key, &created.token));
+    // A key for the cluster has no project of its own.
+    let project = match key.project_name.as_str() {
+        "" => &visit.who.project_name,
+        project => project,
+    };
+    page.cards.extend(example::cards(created, &key.id, project));
+    Done::show(page)
 }
 
 pub fn role_field(with_operator: bool) -> Field {
@@ -151,7 +163,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ttl_seconds: lifetime_seconds(&visit)?,
     };
     let created = visit.client.call("create access key", request).await?;
-    Ok(show_new(created))
+    Ok(show_new(&visit, &created))
 }
 
 async fn get(visit: &Visit) -> Result<AccessKey> {
@@ -210,5 +222,5 @@ async fn rotate(visit: Visit) -> Result<Done> {
         access_key: visit.parameter("id"),
     };
     let created = visit.client.call("rotate access key", request).await?;
-    Ok(show_new(created))
+    Ok(show_new(&visit, &created))
 }

@@ -75,13 +75,17 @@ async fn pull_form(visit: Visit) -> Result<Form> {
         } else {
             &image.title
         };
-        Choice::new(&image.name, label)
+        Choice::new(&image.name, label).with_system_mark()
     });
     let form = Form::new("Add an image from the catalog", "Add image", "image pull")
         .summary("It is downloaded from its vendor. Its storage is billed.");
-    Ok(with_name(form.field(
-        Field::select("source", "System", choices).argument(),
-    )))
+    Ok(with_name(
+        form.field(
+            Field::new(Control::Radios, "source", "System")
+                .choices(choices)
+                .argument(),
+        ),
+    ))
 }
 
 async fn url_form(_: Visit) -> Result<Form> {

@@ -51,6 +51,7 @@ pub(super) async fn create(
     let instance = stream::find(context, permit.project, &change.instance).await?;
     image::edition(&state, permit.project, &name, &version)
         .map_err(|refusal| status::from_refusal(&refusal))?;
+    // A dry run ends before the copy, so it has no result to review.
     warning::if_volumes_are_left_out(&state, instance.id, "image");
     let command = RegisterImage {
         name,

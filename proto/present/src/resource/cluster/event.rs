@@ -5,12 +5,45 @@ use nube_proto::v1::Event;
 use crate::text::{capitalized, or_dash, time};
 use crate::view::{Fields, Value, View};
 
-/// Returns the resource's name, or its id if it has none.
+/// Returns the resource's name, or its id if it has none. A person goes by the e-mail address.
 pub fn name(event: &Event) -> &str {
-    match event.resource_name.as_str() {
-        "" => &event.resource_id,
-        name => name,
+    let names = [&event.resource_email, &event.resource_name];
+    names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or(&event.resource_id)
+}
+
+/// Returns the e-mail address of the person who acted, or else the actor as the API names it.
+pub fn actor(event: &Event) -> &str {
+    match event.actor_email.as_str() {
+        "" => &event.actor,
+        email => email,
     }
+}
+
+fn actor_column(event: &Event) -> Value {
+    let mut value = Value::from(actor(event)).detail(&event.source);
+    value.exact = Some(event.actor.clone());
+    match actor(event).split_once('/').unwrap_or((actor(event), "")) {
+        ("user", name) => value.brief(name),
+        // A tenant gets only the kind of these actors.
+        ("agent", "") => value.brief("Host"),
+        ("controller", "") => value.brief("System"),
+        ("operator", "") => value.brief("Operator"),
+        // The console's filter needs the exact actor, so it stays visible.
+        ("agent", _) => value.brief("Host").detail(&event.actor),
+        _ => value,
+    }
+}
+
+/// Returns whether a guest that had power must boot again, as with a new disk or type.
+pub fn is_restart(event: &Event) -> bool {
+    event.action == "instance.state"
+        && matches!(
+            event.detail.as_str(),
+            "running → pending" | "asleep → pending"
+        )
 }
 
 /// Turns an action's code into words, such as `ssh_key.import` into `SSH key: import`.
@@ -27,15 +60,15 @@ impl View for Event {
     const NONE: &str = "no events";
 
     fn columns(&self, _: u64) -> Fields {
-        // The console's filter needs the exact actor, so it stays visible.
-        let actor = match self.actor.starts_with("agent/") {
-            true => Value::from(&self.actor).brief("Host").detail(&self.actor),
-            false => Value::from(&self.actor).detail(&self.source),
-        };
         let action = Value::from(&self.action).brief(action(&self.action));
-        let about = Value::from(or_dash(name(self))).detail(&self.detail);
+        let detail = if is_restart(self) {
+            "restarting"
+        } else {
+            &self.detail
+        };
+        let about = Value::from(or_dash(name(self))).detail(detail);
         Fields::new("TIME", time(self.time_ms))
-            .with("ACTOR", actor)
+            .with("ACTOR", actor_column(self))
             .with("ACTION", action)
             .with("ABOUT|Resource", about)
             .with("-DETAIL", &self.detail)
@@ -47,6 +80,6 @@ impl View for Event {
 
     fn summary(&self) -> Value {
         let colon = if self.detail.is_empty() { "" } else { ": " };
-        format!("{} by {}{colon}{}", self.action, self.actor, self.detail).into()
+        format!("{} by {}{colon}{}", self.action, actor(self), self.detail).into()
     }
 }

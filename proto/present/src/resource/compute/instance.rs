@@ -35,13 +35,24 @@ pub fn state(instance: &Instance) -> Value {
     }
 }
 
+/// Names what the root disk was made from. A snapshot's image has only a generated name.
+pub fn image_title(instance: &Instance) -> String {
+    let digits = instance.image_id.rsplit('-').next();
+    match instance.snapshot_name.as_str() {
+        // The image outlives a deleted snapshot.
+        "" if instance.image_name.strip_prefix("snapshot-") == digits => "a snapshot".to_owned(),
+        "" => instance.image_name.clone(),
+        snapshot => format!("snapshot {snapshot}"),
+    }
+}
+
 fn image(instance: &Instance, text: &str) -> Value {
     let kind = match instance.kind() {
         InstanceKind::Machine => "VM".to_owned(),
         other => kind_word(other),
     };
     let link = Value::link(text, "image", &instance.image_id);
-    link.brief(&instance.image_name).detail(kind)
+    link.brief(image_title(instance)).detail(kind)
 }
 
 fn node(instance: &Instance) -> Value {
@@ -89,7 +100,7 @@ impl View for Instance {
             .with("STATE", state)
             .with("ADDRESS", address.or_dash())
             .with("-NODE", or_dash(&self.node_name))
-            .with("IMAGE", image(self, &self.image_name).or_dash())
+            .with("IMAGE", image(self, &image_title(self)).or_dash())
             .with(
                 ">PRICE/H|Price per hour",
                 price.with_currency(&self.currency),
@@ -147,7 +158,7 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
     );
     let image = image(
         instance,
-        &format!("{} ({})", instance.image_name, instance.image_id),
+        &format!("{} ({})", image_title(instance), instance.image_id),
     );
     let moving = format!(
         "see `cloudctl operation show {}`",

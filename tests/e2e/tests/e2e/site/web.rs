@@ -4,6 +4,7 @@ mod bad_input;
 mod crawl;
 mod customer;
 mod lists;
+mod person;
 mod scenario;
 mod screen;
 mod server;

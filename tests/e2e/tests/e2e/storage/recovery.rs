@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::openssh::OpenSsh;
+use nube_e2e::web::{Login, Visitor, html};
 use nube_e2e::{ask, containers, ctl, refuses};
 use nube_harness::storage::{as_root, device, host_of, text};
 use nube_harness::{
@@ -313,6 +314,21 @@ fn servers_with_the_policy_restore_come_back_by_themselves() -> Result<()> {
     )
 }
 
+fn release_the_backup_in_the_console(cloud: &Cloud) -> Result<()> {
+    let member = Visitor::logged_in(cloud, &Login::create(cloud, "ada", "member", &[])?)?;
+    let list = member.get("/volumes/backups")?.with_status(200)?.body;
+    let button = html::tags(&list, "a").find(|link| link.text() == "Release");
+    let path = button
+        .and_then(|link| link.get("href"))
+        .context("no backup is held")?;
+    member.submit(&member.form(&path)?)?.with_status(303)?;
+    assert_eq!(
+        cloud.json(&["backup", "list"])?["backups"][0]["held"],
+        false
+    );
+    Ok(())
+}
+
 #[test]
 #[ignore = "CI"]
 fn a_guest_of_a_silent_host_ends_before_it_is_restored_elsewhere() -> Result<()> {
@@ -341,6 +357,8 @@ fn a_guest_of_a_silent_host_ends_before_it_is_restored_elsewhere() -> Result<()>
         cloud.until("it answers", || as_root(cloud, "web", "cat /note"))?,
         "backed-up"
     );
+
+    release_the_backup_in_the_console(cloud)?;
 
     agent.resume()?;
     cloud.until("its old disk is a volume", || {

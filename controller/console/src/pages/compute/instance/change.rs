@@ -2,6 +2,7 @@
 
 use nube_client::error::Result;
 use nube_present::expiry::Expiry;
+use nube_present::resource::compute::instance::image_title;
 use nube_present::text::{mib, money, time};
 use nube_proto::rpc;
 use nube_proto::v1::{
@@ -103,7 +104,7 @@ pub async fn rebuild_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let mut images = image::launchable(&visit).await?;
     images.retain(|image| image::is_for_containers(image) == super::is_container(&instance));
-    let current = Choice::new("", format!("Its current image, {}", instance.image_name));
+    let current = Choice::new("", format!("Its current image, {}", image_title(&instance)));
     let image = Field::select("image", "Image", [current]).choices(image::choices(&images));
     let warning = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
                 server restarts, and its user-data runs again.";

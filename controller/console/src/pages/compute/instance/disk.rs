@@ -1,6 +1,7 @@
 //! The tab with an instance's own disk, its volumes and its CD drives.
 
 use nube_client::error::Result;
+use nube_present::resource::compute::instance::image_title;
 use nube_present::text::mib;
 use nube_proto::v1::Volume;
 use nube_proto::v1::{Instance, ListVolumesRequest};
@@ -37,7 +38,7 @@ fn own_disk(visit: &Visit, instance: &Instance) -> Card {
     let rebuild = offer("Rebuild", "/rebuild").disabled_if(instance.delete_protection, PROTECTED);
     card.button(rebuild.danger()).with(Part::facts([
         ("Size", mib(instance.disk_mib).into()),
-        ("Image", instance.image_name.as_str().into()),
+        ("Image", image_title(instance).into()),
     ]))
 }
 

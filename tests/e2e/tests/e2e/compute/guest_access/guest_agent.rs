@@ -232,8 +232,17 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     assert_eq!(guest_of(&id)?, guest, "it was not restarted");
 
     cloud.ssh("web", &[WITHOUT_AGENT])?;
-    let said = cloud.try_ctl(&["snapshot", "create", "cut", "--from", "web"])?;
-    assert!(said.err.contains("only crash-consistent"), "{said:?}");
+    for line in ["snapshot create cut --from web", "backup create web"] {
+        let request_id = format!("--request-id={:032x}", rand::random::<u128>());
+        let arguments = Vec::from_iter(line.split(' ').chain([request_id.as_str()]));
+        for attempt in ["request", "retry"] {
+            let said = cloud.try_ctl(&arguments)?;
+            assert!(
+                said.err.contains("only crash-consistent"),
+                "{attempt}: {said:?}"
+            );
+        }
+    }
     let copy = cloud.json(&["snapshot", "show", "cut"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_WRITTEN_TO", "{copy}");
     let list = cloud.ctl(&["snapshot", "list"])?;

@@ -52,7 +52,7 @@ const SETUP: [&str; 24] = [
     "backup create --volume data",
     "backup create web --all-disks --name nightly",
     "backup schedule web --all-disks --every 1d --keep 7",
-    "webhook create alerts https://example.com/nube",
+    "webhook create alerts https://localhost/nube",
     "snapshot create before --from web",
     "invite guest@example.com --print",
     "budget set --monthly 50",
