@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
-use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, MetricsPeriod, MetricsSample, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -320,6 +320,25 @@ pub trait Driver: Send + Sync + 'static {
     /// Measures the running instances. One that is busy with another operation may be missing.
     fn counters(&self) -> impl Future<Output = BTreeMap<InstanceId, Counters>> + Send {
         std::future::ready(BTreeMap::new())
+    }
+
+    /// Adds a measurement to the instance's usage history. Each call counts in the averages.
+    fn record_usage(
+        &self,
+        _instance: InstanceId,
+        _sample: MetricsSample,
+    ) -> impl Future<Output = std::io::Result<()>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Returns the samples of the period that ends at `end_ms`, oldest first.
+    fn usage_history(
+        &self,
+        _instance: InstanceId,
+        _period: MetricsPeriod,
+        _end_ms: u64,
+    ) -> impl Future<Output = std::io::Result<Vec<MetricsSample>>> + Send {
+        std::future::ready(Ok(Vec::new()))
     }
 
     /// The sleep status of the instances, and the means to keep one awake.

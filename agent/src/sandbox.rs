@@ -5,6 +5,7 @@ pub mod child;
 pub mod console;
 pub mod convert;
 pub mod fencer;
+pub mod history;
 pub mod inherited;
 pub mod jail;
 pub mod pause;
@@ -15,6 +16,7 @@ pub mod record;
 pub mod socket;
 pub mod spawn;
 pub mod stderr;
+pub mod usage;
 pub mod watch;
 
 use std::ffi::OsString;

@@ -1,6 +1,6 @@
 //! The connections between the two hosts of a move: TLS with the move's own key. The source opens
 //! them one after the other, and the target takes them in the same order. The first one carries
-//! JSON messages.
+//! JSON messages and the instance's history.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use nube_types::OperationId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -201,20 +201,29 @@ pub fn broken(error: io::Error) -> io::Error {
 
 /// Sends a message as its length and its JSON.
 pub async fn send(stream: &mut Stream, message: &(impl Serialize + Sync)) -> io::Result<()> {
-    let text = serde_json::to_vec(message)?;
-    let length = u32::try_from(text.len()).map_err(io::Error::other)?;
+    send_bytes(stream, &serde_json::to_vec(message)?).await
+}
+
+pub async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    Ok(serde_json::from_slice(&receive_bytes(stream).await?)?)
+}
+
+/// Sends the length of the bytes, and then the bytes.
+pub async fn send_bytes(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     stream
-        .write_all(&[&length.to_be_bytes()[..], &text].concat())
+        .write_all(&[&length.to_be_bytes()[..], bytes].concat())
         .await
         .map_err(broken)?;
     stream.flush().await.map_err(broken)
 }
 
-pub async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+/// Receives what one call of [`send_bytes`] has sent.
+pub async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await.map_err(broken)?;
-    let mut text = vec![0; length.min(MESSAGE_BYTES_MAX) as usize];
-    stream.read_exact(&mut text).await.map_err(broken)?;
-    Ok(serde_json::from_slice(&text)?)
+    let mut bytes = vec![0; length.min(MESSAGE_BYTES_MAX) as usize];
+    stream.read_exact(&mut bytes).await.map_err(broken)?;
+    Ok(bytes)
 }
 
 /// Relays between a connection and one of QEMU's sockets until the handle is dropped. QEMU notices

@@ -10,6 +10,7 @@ pub mod hardware;
 pub mod host;
 pub mod image;
 pub mod machine;
+mod metrics;
 pub mod networks;
 pub mod rpc;
 pub mod sleep;

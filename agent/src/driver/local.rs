@@ -38,7 +38,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
-use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, MetricsPeriod, MetricsSample, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
@@ -51,7 +51,7 @@ use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{self, Run};
 use crate::host::tcp_probe::probe;
-use crate::host::{lock, uid};
+use crate::host::{blocking, lock, uid};
 use crate::network::guests::Guests;
 use crate::network::meter::Meter;
 use crate::network::port::Networks;
@@ -427,6 +427,20 @@ impl Driver for LocalDriver {
 
     async fn counters(&self) -> BTreeMap<InstanceId, Counters> {
         self.measure().await
+    }
+
+    async fn record_usage(&self, instance: InstanceId, sample: MetricsSample) -> io::Result<()> {
+        self.store_sample(instance, sample).await
+    }
+
+    async fn usage_history(
+        &self,
+        instance: InstanceId,
+        period: MetricsPeriod,
+        end_ms: u64,
+    ) -> io::Result<Vec<MetricsSample>> {
+        let usage = self.usage_file(instance);
+        blocking(move || usage.samples(period, end_ms)).await
     }
 
     fn sleepers(&self) -> Arc<Sleepers> {

@@ -1,12 +1,12 @@
-//! Turns the driver's counters into rates, and keeps an hour of them in memory.
+//! Turns the driver's counters into rates, and has the driver store them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nube_proto::agent::v1::{MetricsReport, MetricsTarget};
 use nube_proto::v1::{InstanceMetrics, MetricsSample};
 use nube_types::InstanceId;
-use nube_types::limits::{METRICS_INTERVAL_MS, METRICS_SAMPLES_MAX};
+use nube_types::limits::METRICS_INTERVAL_MS;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -23,7 +23,6 @@ struct Samples {
     /// The newest measurement, and the rates that led to it.
     newest: Option<Measurement>,
     current: BTreeMap<InstanceId, MetricsSample>,
-    history: BTreeMap<InstanceId, VecDeque<MetricsSample>>,
 }
 
 #[derive(Clone)]
@@ -90,70 +89,89 @@ impl Samples {
         };
         self.newest.insert(newest)
     }
-
-    /// Adds one sample for each instance to the history, and drops the expired ones.
-    fn record(&mut self, newest: &Measurement, earlier: &Measurement) {
-        for (id, sample) in newest.since(earlier) {
-            let history = self.history.entry(id).or_default();
-            if history.len() == METRICS_SAMPLES_MAX {
-                history.pop_front();
-            }
-            history.push_back(sample);
-        }
-        let oldest_ms = newest
-            .time_ms
-            .saturating_sub(METRICS_INTERVAL_MS * METRICS_SAMPLES_MAX as u64);
-        self.history.retain(|_, history| {
-            history.retain(|sample| sample.time_ms >= oldest_ms);
-            !history.is_empty()
-        });
-    }
 }
 
 impl Sampler {
+    /// Adds a sample to the history of each running instance at every interval, forever.
     pub async fn run(&self, driver: &impl Driver) {
         let mut ticks = tokio::time::interval(Duration::from_millis(METRICS_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut earlier = None;
+        let mut failing = BTreeSet::new();
         loop {
             ticks.tick().await;
-            let mut samples = self.0.lock().await;
-            let newest = samples.refresh(driver).await.clone();
+            let newest = self.0.lock().await.refresh(driver).await.clone();
             if let Some(earlier) = &earlier {
-                samples.record(&newest, earlier);
+                record(driver, newest.since(earlier), &mut failing).await;
             }
             earlier = Some(newest);
         }
     }
 
+    /// Answers a controller. It may wait about two seconds for an instance that should be running.
     pub async fn report(&self, driver: &impl Driver, request: &MetricsTarget) -> MetricsReport {
-        let ids: Vec<InstanceId> = request
-            .instance_ids
-            .iter()
-            .filter_map(|id| id.parse().ok())
-            .collect();
-        let mut samples = self.0.lock().await;
+        let ids = parse_ids(&request.instance_ids);
+        let active = &ids - &parse_ids(&request.inactive_instance_ids);
+        let (time_ms, current) = self.current(driver, &active).await;
+        let mut instances = Vec::new();
+        for id in ids {
+            let mut metrics = InstanceMetrics {
+                instance_id: id.to_string(),
+                current: current.get(&id).copied(),
+                ..InstanceMetrics::default()
+            };
+            if request.with_history {
+                metrics.set_period(request.period());
+                metrics.period_end_ms = time_ms;
+                match driver.usage_history(id, request.period(), time_ms).await {
+                    Ok(history) => metrics.history = history,
+                    Err(error) => metrics.problem = format!("its history cannot be read: {error}"),
+                }
+            }
+            instances.push(metrics);
+        }
+        MetricsReport { instances }
+    }
+
+    /// Returns the time of a fresh measurement, and the rates of all instances at that time.
+    async fn current(
+        &self,
+        driver: &impl Driver,
+        awaited: &BTreeSet<InstanceId>,
+    ) -> (u64, BTreeMap<InstanceId, MetricsSample>) {
         // An instance that has just started needs two measurements.
-        for attempts_left in [2, 1, 0] {
-            let at = samples.refresh(driver).await.at;
-            if attempts_left == 0 || ids.iter().all(|id| samples.current.contains_key(id)) {
-                break;
+        let mut retries_left = 2;
+        loop {
+            let mut samples = self.0.lock().await;
+            let &Measurement { at, time_ms, .. } = samples.refresh(driver).await;
+            if retries_left == 0 || awaited.iter().all(|id| samples.current.contains_key(id)) {
+                return (time_ms, samples.current.clone());
             }
             drop(samples);
+            retries_left -= 1;
             tokio::time::sleep_until(at + PAUSE_MIN).await;
-            samples = self.0.lock().await;
         }
-        let metrics_of = |id: &InstanceId| {
-            let history = samples.history.get(id).filter(|_| request.with_history);
-            InstanceMetrics {
-                instance_id: id.to_string(),
-                current: samples.current.get(id).copied(),
-                history: history.into_iter().flatten().copied().collect(),
-                ..InstanceMetrics::default()
+    }
+}
+
+fn parse_ids(ids: &[String]) -> BTreeSet<InstanceId> {
+    ids.iter().filter_map(|id| id.parse().ok()).collect()
+}
+
+/// Stores the samples. `failing` has the instances whose last sample could not be stored, so that a
+/// lasting failure is logged only once.
+async fn record(
+    driver: &impl Driver,
+    samples: BTreeMap<InstanceId, MetricsSample>,
+    failing: &mut BTreeSet<InstanceId>,
+) {
+    let failed_before = std::mem::take(failing);
+    for (instance, sample) in samples {
+        if let Err(error) = driver.record_usage(instance, sample).await {
+            failing.insert(instance);
+            if !failed_before.contains(&instance) {
+                tracing::warn!(%instance, %error, "cannot write the usage history");
             }
-        };
-        MetricsReport {
-            instances: ids.iter().map(metrics_of).collect(),
         }
     }
 }
@@ -196,29 +214,5 @@ mod test {
             let rates = measurement(start, 10, now).since(&measurement(start, 0, before));
             assert_eq!(rates[&ID], expected);
         }
-    }
-
-    #[test]
-    fn history_covers_one_hour() {
-        let start = Instant::now();
-        let mut samples = Samples::default();
-        for second in (0..7200).step_by(10) {
-            samples.record(
-                &measurement(start, second + 10, 0),
-                &measurement(start, second, 0),
-            );
-        }
-        let times: Vec<_> = samples.history[&ID]
-            .iter()
-            .map(|sample| sample.time_ms)
-            .collect();
-        assert_eq!(
-            (times.len(), times[0], times[359]),
-            (360, 3_610_000, 7_200_000)
-        );
-        let mut stopped = measurement(start, 10_801, 0);
-        stopped.counters.clear();
-        samples.record(&stopped, &measurement(start, 10_791, 0));
-        assert!(samples.history.is_empty());
     }
 }

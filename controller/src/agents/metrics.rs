@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use nube_proto::agent::v1::{MetricsReport, MetricsTarget, open_stream};
-use nube_proto::v1;
+use nube_proto::v1::{self, MetricsPeriod};
 use nube_state::{Instance, InstanceState};
 use nube_types::limits::{MESSAGE_BYTES_MAX, METRICS_SAMPLES_MAX};
 use prost::Message;
@@ -23,14 +23,20 @@ const HOSTS_AT_ONCE: usize = 64;
 async fn ask(
     context: &Context,
     instances: &[&Instance],
-    with_history: bool,
+    period: Option<MetricsPeriod>,
 ) -> Result<MetricsReport, Status> {
     let kind = open_stream::Kind::Metrics(MetricsTarget {
         instance_ids: instances
             .iter()
             .map(|instance| instance.id.to_string())
             .collect(),
-        with_history,
+        with_history: period.is_some(),
+        period: period.unwrap_or_default().into(),
+        inactive_instance_ids: instances
+            .iter()
+            .filter(|instance| instance.state != InstanceState::Running || instance.is_asleep())
+            .map(|instance| instance.id.to_string())
+            .collect(),
     });
     let mut attached = context
         .agents
@@ -45,35 +51,52 @@ async fn ask(
     MetricsReport::decode(&*bytes).map_err(|_| Status::unknown("its host's answer is malformed"))
 }
 
+/// Removes the samples that were not requested. An agent before 0.4.0 sends an hour for any period.
+fn limit_history(metrics: &mut v1::InstanceMetrics, period: Option<MetricsPeriod>) {
+    match period {
+        None => metrics.history.clear(),
+        Some(period) if period.span_ms() == metrics.period().span_ms() => {
+            metrics.history.truncate(METRICS_SAMPLES_MAX);
+        }
+        Some(_) => {
+            metrics.history.clear();
+            metrics.problem = "its host keeps only the last hour until it is upgraded".to_owned();
+        }
+    }
+}
+
 /// The metrics of instances that are all on one host.
 async fn measure_host(
     context: &Context,
     instances: Vec<&Instance>,
-    with_history: bool,
+    period: Option<MetricsPeriod>,
     deadline: tokio::time::Instant,
 ) -> Vec<v1::InstanceMetrics> {
-    let report = tokio::time::timeout_at(deadline, ask(context, &instances, with_history)).await;
-    // `problem` is shown for each running instance that has no current measurement.
-    let (report, problem) = match report {
-        Ok(Ok(report)) => (report, "it has not been measured yet".to_owned()),
-        Ok(Err(status)) => (MetricsReport::default(), status.message().to_owned()),
+    let report = tokio::time::timeout_at(deadline, ask(context, &instances, period)).await;
+    let (report, host_problem) = match report {
+        Ok(Ok(report)) => (report, None),
+        Ok(Err(status)) => (MetricsReport::default(), Some(status.message().to_owned())),
         Err(_) => (
             MetricsReport::default(),
-            "its host did not answer".to_owned(),
+            Some("its host did not answer".to_owned()),
         ),
     };
-    let by_id = report
-        .instances
-        .into_iter()
-        .map(|metrics| (metrics.instance_id.clone(), metrics));
-    let mut measured: BTreeMap<_, _> = by_id.collect();
+    let mut measured = BTreeMap::new();
+    for mut metrics in report.instances {
+        limit_history(&mut metrics, period);
+        measured.insert(metrics.instance_id.clone(), metrics);
+    }
     let instance_metrics = |instance: &Instance| {
         let instance_id = instance.id.to_string();
-        let mut measured = measured.remove(&instance_id).unwrap_or_default();
-        measured
-            .history
-            .truncate(if with_history { METRICS_SAMPLES_MAX } else { 0 });
+        let measured = measured.remove(&instance_id).unwrap_or_default();
         let is_missing = measured.current.is_none() && instance.state == InstanceState::Running;
+        let problem = match &host_problem {
+            Some(problem) => problem.clone(),
+            None if !measured.problem.is_empty() => measured.problem,
+            None if !is_missing => String::new(),
+            None if instance.is_asleep() => "it is not measured while it sleeps".to_owned(),
+            None => "it has not been measured yet".to_owned(),
+        };
         v1::InstanceMetrics {
             instance_id,
             instance_name: instance.name.to_string(),
@@ -82,21 +105,19 @@ async fn measure_host(
             disk_mib: instance.disk.0,
             current: measured.current,
             history: measured.history,
-            problem: if is_missing {
-                problem.clone()
-            } else {
-                String::new()
-            },
+            problem,
+            period: period.unwrap_or_default().into(),
+            period_end_ms: measured.period_end_ms,
         }
     };
     instances.into_iter().map(instance_metrics).collect()
 }
 
-/// One result for each instance, in id order.
+/// Returns one result for each instance, in id order. Without a period, they have no history.
 pub async fn measure(
     context: &Context,
     instances: Vec<&Instance>,
-    with_history: bool,
+    period: Option<MetricsPeriod>,
 ) -> Vec<v1::InstanceMetrics> {
     let mut by_host: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for instance in instances {
@@ -105,9 +126,34 @@ pub async fn measure(
     let deadline = tokio::time::Instant::now() + ANSWER_MAX;
     let asking = by_host
         .into_values()
-        .map(|instances| measure_host(context, instances, with_history, deadline));
+        .map(|instances| measure_host(context, instances, period, deadline));
     let asking = futures::stream::iter(asking.collect::<Vec<_>>());
     let mut measured = asking.buffer_unordered(HOSTS_AT_ONCE).concat().await;
     measured.sort_by(|a, b| a.instance_id.cmp(&b.instance_id));
     measured
+}
+
+#[cfg(test)]
+mod test {
+    use MetricsPeriod::{Hour, Month, Unspecified};
+
+    use super::*;
+
+    #[test]
+    fn the_hour_of_an_older_agent_does_not_pass_for_a_month() {
+        for (answered, requested, is_kept) in [
+            (Unspecified, Hour, true),
+            (Unspecified, Month, false),
+            (Month, Month, true),
+        ] {
+            let mut metrics = v1::InstanceMetrics {
+                history: vec![v1::MetricsSample::default()],
+                period: answered.into(),
+                ..v1::InstanceMetrics::default()
+            };
+            limit_history(&mut metrics, Some(requested));
+            assert_eq!(metrics.history.len(), usize::from(is_kept));
+            assert_eq!(metrics.problem.is_empty(), is_kept);
+        }
+    }
 }

@@ -270,7 +270,7 @@ async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<
     let (asleep, awake): (Vec<_>, Vec<_>) = healthy
         .into_iter()
         .partition(|instance| instance.is_asleep());
-    let measured = measure(context, awake, false).await;
+    let measured = measure(context, awake, None).await;
     let measured: Vec<u64> = measured
         .into_iter()
         .filter_map(percent)

@@ -13,8 +13,10 @@ const BOTTOM: f64 = HEIGHT - 26.0;
 const STEPS: u64 = 4;
 /// Gives each step of the time axis a minute of its own.
 const SPAN_MS_MIN: u64 = STEPS * 60_000;
-/// Samples are 10 s apart. After a longer gap the instance did not run, and the line is broken.
+/// A running instance may miss a measurement or two, so a gap this short never breaks the line.
 const GAP_MS_MAX: u64 = 35_000;
+/// A longer time axis is labelled with dates.
+const DAY_MS: u64 = 86_400_000;
 const COLORS: [&str; 2] = ["#2563eb", "#0f9488"];
 
 pub struct Series {
@@ -23,28 +25,59 @@ pub struct Series {
     pub points: Vec<(u64, u64)>,
 }
 
+/// The time that a picture shows. Points outside it are left out.
+#[derive(Clone, Copy)]
+pub struct Window {
+    pub end_ms: u64,
+    pub span_ms: u64,
+    /// The time that one point covers. A step without a point breaks the line.
+    pub step_ms: u64,
+}
+
 struct Scale {
     start_ms: u64,
     span_ms: u64,
+    step_ms: u64,
     top: u64,
 }
 
 impl Scale {
-    /// Returns a scale that covers all points, with the newest one at the right edge.
-    fn fitting(series: &[Series], top_min: u64) -> Self {
-        let points = || series.iter().flat_map(|line| &line.points);
-        let first_ms = points().map(|&(time_ms, _)| time_ms).min().unwrap_or(0);
-        let last_ms = points().map(|&(time_ms, _)| time_ms).max().unwrap_or(0);
-        let peak = points().map(|&(_, value)| value).max().unwrap_or(0);
-        let span_ms = last_ms.saturating_sub(first_ms).max(SPAN_MS_MIN);
-        let mut top = top_min.max(STEPS);
-        while top < peak {
-            top = top.saturating_mul(2);
-        }
-        Self {
-            start_ms: last_ms.saturating_sub(span_ms),
+    /// Returns a scale that is high enough for all points in the window.
+    fn fitting(series: &[Series], window: Window, top_min: u64) -> Self {
+        let span_ms = window.span_ms.max(SPAN_MS_MIN);
+        let mut scale = Self {
+            start_ms: window.end_ms.saturating_sub(span_ms),
             span_ms,
-            top,
+            step_ms: window.step_ms.max(1),
+            top: top_min.max(STEPS),
+        };
+        for &(time_ms, value) in series.iter().flat_map(|line| &line.points) {
+            while scale.shows(time_ms) && scale.top < value {
+                scale.top = scale.top.saturating_mul(2);
+            }
+        }
+        scale
+    }
+
+    fn shows(&self, time_ms: u64) -> bool {
+        (self.start_ms..=self.start_ms.saturating_add(self.span_ms)).contains(&time_ms)
+    }
+
+    fn connects(&self, earlier_ms: u64, later_ms: u64) -> bool {
+        let steps_apart = (later_ms / self.step_ms).abs_diff(earlier_ms / self.step_ms);
+        steps_apart <= 1 || later_ms.abs_diff(earlier_ms) <= GAP_MS_MAX
+    }
+
+    /// Returns an empty label for a time beyond the calendar.
+    fn time_label(&self, time_ms: u64) -> String {
+        let format = if self.span_ms > DAY_MS {
+            "%b %-d"
+        } else {
+            "%H:%M"
+        };
+        match i64::try_from(time_ms).map(jiff::Timestamp::from_millisecond) {
+            Ok(Ok(time)) => time.strftime(format).to_string(),
+            _ => String::new(),
         }
     }
 
@@ -60,8 +93,13 @@ impl Scale {
 
 /// Draws one or two series. The value axis ends at `top_min`, doubled until every value fits, and
 /// `format` labels it.
-pub fn svg(series: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> String {
-    let scale = Scale::fitting(series, top_min);
+pub fn svg(
+    series: &[Series],
+    window: Window,
+    top_min: u64,
+    format: impl Fn(u64) -> String,
+) -> String {
+    let scale = Scale::fitting(series, window, top_min);
     let mut picture = Document::new()
         .set("viewBox", (0, 0, WIDTH, HEIGHT))
         .set("font-family", "sans-serif")
@@ -115,13 +153,14 @@ fn axes(scale: &Scale, format: impl Fn(u64) -> String) -> Group {
     (0..=STEPS).fold(unit, |group, step| {
         let value = scale.top / STEPS * step;
         let time_ms = scale.start_ms.saturating_add(scale.span_ms / STEPS * step);
-        let minutes = time_ms / 60_000;
-        let time = format!("{:02}:{:02}", minutes / 60 % 24, minutes % 60);
+        let time = scale.time_label(time_ms);
+        // A date that is centered on the right edge would be cut off.
+        let anchor = if step == STEPS { "end" } else { "middle" };
         let y = scale.y(value);
         group
             .add(area((LEFT, y, RIGHT - LEFT, 1.0), "grid", "#e2e8f0"))
             .add(label(LEFT - 8.0, y + 4.0, "end", &format(value)))
-            .add(label(scale.x(time_ms), BOTTOM + 18.0, "middle", &time))
+            .add(label(scale.x(time_ms), BOTTOM + 18.0, anchor, &time))
     })
 }
 
@@ -129,11 +168,11 @@ fn axes(scale: &Scale, format: impl Fn(u64) -> String) -> Group {
 fn outline(scale: &Scale, points: &[(u64, u64)]) -> String {
     let mut path = String::new();
     let mut previous_ms = None;
-    for &(time_ms, value) in points {
+    for &(time_ms, value) in points.iter().filter(|(time_ms, _)| scale.shows(*time_ms)) {
         let x = scale.x(time_ms);
         let y = scale.y(value);
         path += &match previous_ms.replace(time_ms) {
-            Some(ms) if time_ms.abs_diff(ms) <= GAP_MS_MAX => format!("L{x} {y}"),
+            Some(earlier_ms) if scale.connects(earlier_ms, time_ms) => format!("L{x} {y}"),
             _ => format!("M{x} {y}h0"),
         };
     }
@@ -145,10 +184,37 @@ mod test {
     use super::*;
 
     fn draw(points: &[(u64, u64)], top_min: u64) -> String {
-        let (name, points) = ("Used", points.to_vec());
-        svg(&[Series { name, points }], top_min, |label| {
-            format!("<{label}>")
-        })
+        let end_ms = points.iter().map(|&(time_ms, _)| time_ms).max();
+        let window = Window {
+            end_ms: end_ms.unwrap_or(0),
+            span_ms: 0,
+            step_ms: 10_000,
+        };
+        draw_window(points, window, top_min)
+    }
+
+    fn draw_window(points: &[(u64, u64)], window: Window, top_min: u64) -> String {
+        let series = Series {
+            name: "Used",
+            points: points.to_vec(),
+        };
+        svg(&[series], window, top_min, |label| format!("<{label}>"))
+    }
+
+    #[test]
+    fn a_month_has_dates_and_leaves_the_time_without_samples_blank() {
+        let window = Window {
+            end_ms: 31 * DAY_MS,
+            span_ms: 30 * DAY_MS,
+            step_ms: DAY_MS / 12,
+        };
+        // The first point lies before the window, and step 114 is missing.
+        let points = [(0, 900), (112, 100), (113, 100), (115, 100)]
+            .map(|(step, value)| (step * window.step_ms, value));
+        let picture = draw_window(&points, window, 100);
+        for expected in ["\"M200 32h0L201 32M203 32h0\"", "Jan 2", "Feb 1"] {
+            assert!(picture.contains(expected), "{expected} in {picture}");
+        }
     }
 
     #[test]

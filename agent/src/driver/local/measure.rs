@@ -1,4 +1,4 @@
-//! Measures what the running instances use, from the host's side.
+//! Measures what the running instances use, from the host's side, and stores the samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,13 +6,16 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_proto::v1::MetricsSample;
 use nube_types::InstanceId;
+use tokio::sync::OwnedMutexGuard;
 
-use super::LocalDriver;
+use super::{LocalDriver, Slot};
 use crate::driver::Counters;
 use crate::guest::GuestSpec;
-use crate::host::lock;
+use crate::host::{blocking, lock};
 use crate::network::tenant::tap_name;
+use crate::sandbox::usage::UsageFile;
 
 /// QEMU answers within milliseconds, unless its disk is stuck.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
@@ -68,10 +71,33 @@ impl LocalDriver {
         measurements.await.into_iter().flatten().collect()
     }
 
+    pub(super) fn usage_file(&self, instance: InstanceId) -> UsageFile {
+        UsageFile::in_directory(self.host.directory(instance).path())
+    }
+
+    /// Skips the sample if the instance has ended or become busy since it was measured.
+    pub(super) async fn store_sample(
+        &self,
+        instance: InstanceId,
+        sample: MetricsSample,
+    ) -> io::Result<()> {
+        // The lock keeps the file from being created in a directory that is being removed.
+        let writer = match self.try_slot(instance) {
+            Some(slot) if slot.running().is_some() => self.usage_file(instance).writer()?,
+            _ => return Ok(()),
+        };
+        blocking(move || writer.add(&sample)).await
+    }
+
+    /// Locks the instance, unless it is unknown or busy.
+    fn try_slot(&self, instance: InstanceId) -> Option<OwnedMutexGuard<Slot>> {
+        let slot = Arc::clone(lock(&self.slots).get(&instance)?);
+        slot.try_lock_owned().ok()
+    }
+
     /// Returns `None` unless the instance is running and unlocked.
     async fn measure_one(&self, spec: &GuestSpec) -> io::Result<Option<Counters>> {
-        let slot = lock(&self.slots).get(&spec.instance).map(Arc::clone);
-        let slot = slot.and_then(|slot| slot.try_lock_owned().ok());
+        let slot = self.try_slot(spec.instance);
         let Some(live) = slot.as_ref().and_then(|slot| slot.running()) else {
             return Ok(None);
         };

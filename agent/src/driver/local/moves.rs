@@ -21,6 +21,7 @@ use crate::guest::GuestSpec;
 use crate::host::{self, sparse};
 use crate::runtime::container::disk;
 use crate::runtime::qemu::{Offer, tpm};
+use crate::sandbox::history::Acceptance;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
 use crate::sleep::Cause;
@@ -43,6 +44,9 @@ struct Files {
     used_bytes: u64,
     #[serde(default)]
     tpm_state: Vec<u8>,
+    /// The source can send an instance's history. An agent before 0.4.0 cannot.
+    #[serde(default)]
+    has_history: bool,
 }
 
 fn guest(move_spec: &MoveSpec) -> Result<&GuestSpec, DriverError> {
@@ -109,6 +113,7 @@ impl LocalDriver {
                         &live,
                         (move_spec.id, &target),
                         progress,
+                        &self.history(record.spec.instance),
                     )
                     .await
             }
@@ -126,8 +131,8 @@ impl LocalDriver {
         }
     }
 
-    /// The source's side of a cold move. It sends the offer and then each file. The target
-    /// acknowledges each of them with an empty message, and the whole with a last one.
+    /// The source's side of a cold move. It sends the offer, each file and then the history. The
+    /// target answers the offer, and acknowledges each file and the whole with an empty message.
     async fn send_files(
         &self,
         move_spec: &MoveSpec,
@@ -160,6 +165,7 @@ impl LocalDriver {
             .instance
             .map(|id| tpm::read(&self.host.directory(id)));
         let offer = Files {
+            has_history: move_spec.instance.is_some(),
             tpm_state: tpm_state.transpose()?.unwrap_or_default(),
             present: files.iter().map(Option::is_some).collect(),
             used_bytes: sizes.sum::<io::Result<u64>>()?,
@@ -168,7 +174,7 @@ impl LocalDriver {
         let mut link = target.meet().await?;
         transfer::send(&mut link, &offer).await?;
         nube_failpoint::reach("move-offered");
-        transfer::receive::<()>(&mut link).await?;
+        let acceptance: Acceptance = transfer::receive(&mut link).await?;
         for file in files.into_iter().flatten() {
             let mut to = SyncIoBridge::new(link);
             let progress = Arc::clone(progress);
@@ -180,6 +186,11 @@ impl LocalDriver {
             link = sending.await?;
             // The target reads nothing while it syncs, and TCP would time out on more data.
             transfer::receive::<()>(&mut link).await?;
+        }
+        if let Some(instance) = move_spec.instance
+            && acceptance == Acceptance::WithHistory
+        {
+            self.history(instance).send(&mut link).await?;
         }
         nube_failpoint::reach("move-sent");
         transfer::receive(&mut link).await
@@ -226,7 +237,13 @@ impl LocalDriver {
                 "the hosts disagree about the disks",
             ));
         }
-        transfer::send(&mut link, &()).await.map_err(fault(STEP))?;
+        let history = move_spec
+            .instance
+            .filter(|_| offer.has_history)
+            .map(|instance| self.history(instance));
+        transfer::send(&mut link, &Acceptance::expecting(history.as_ref()))
+            .await
+            .map_err(fault(STEP))?;
         for (path, _) in paths
             .into_iter()
             .zip(offer.present)
@@ -247,6 +264,9 @@ impl LocalDriver {
             });
             link = receiving.await.map_err(fault(STEP))?;
             transfer::send(&mut link, &()).await.map_err(fault(STEP))?;
+        }
+        if let Some(history) = history {
+            history.receive(&mut link).await.map_err(fault(STEP))?;
         }
         nube_failpoint::reach("move-received");
         // The source only waits for this before it closes, so a lost message does no harm.
@@ -303,8 +323,15 @@ impl LocalDriver {
                 .attach_volume(&record, &live, disk)
                 .await?;
         }
+        let history = offer.has_history.then(|| self.history(spec.instance));
         self.qemu
-            .receive((&record, &disks), &live, &mut source, link)
+            .receive(
+                (&record, &disks),
+                &live,
+                &mut source,
+                link,
+                history.as_ref(),
+            )
             .await
     }
 

@@ -1,4 +1,4 @@
-//! Finds the parts of one instance: its lock, runtime, serial port and record.
+//! Finds the parts of one instance: its lock, runtime, serial port, history and record.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use crate::guest::{DiskFormat, GuestSpec};
 use crate::host::lock;
 use crate::runtime::Runtime;
 use crate::sandbox::console::port::Port;
+use crate::sandbox::history::History;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Context;
 
@@ -38,6 +39,14 @@ impl LocalDriver {
     pub(super) fn port(&self, instance: InstanceId) -> Arc<Port> {
         let open = || Arc::new(Port::in_directory(self.host.directory(instance).path()));
         Arc::clone(lock(&self.ports).entry(instance).or_insert_with(open))
+    }
+
+    pub(super) fn history(&self, instance: InstanceId) -> History {
+        History::new(
+            instance,
+            self.port(instance),
+            self.host.directory(instance).path(),
+        )
     }
 
     pub(super) fn record(&self, instance: InstanceId) -> Result<Record, DriverError> {

@@ -6,7 +6,7 @@
 //!  mirror each local disk ══════ NBD ═══════►
 //!  send memory ═════════════════════════════►
 //!  pause, end the mirrors, send the rest ═══► paused, with the same memory and disks
-//!  conntrack entries ───────────────────────► restore them, and report to the leader
+//!  conntrack entries, history ──────────────► restore them, and report to the leader
 //! ```
 //!
 //! Both VMs then stay paused until the cluster decides for one: [`Qemu::finish_arrival`] resumes
@@ -39,6 +39,7 @@ use crate::host::conntrack::{self, Flow};
 use crate::host::fingerprint;
 use crate::host::process::Run;
 use crate::runtime::Runtime;
+use crate::sandbox::history::{Acceptance, History};
 use crate::sandbox::process::Lock;
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::{Directory, Record};
@@ -130,6 +131,9 @@ pub struct Offer {
     tpm_state: Vec<u8>,
     #[serde(default)]
     is_in_rescue: bool,
+    /// The source can send the VM's [`History`]. An agent before 0.4.0 cannot.
+    #[serde(default)]
+    pub has_history: bool,
 }
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
@@ -274,13 +278,16 @@ impl Qemu {
         live: &Live,
         source: &mut Source,
         mut link: Stream,
+        history: Option<&History>,
     ) -> Result<(), DriverError> {
         let control = live.control().await.map_err(fault)?;
         let directory = self.host.directory(record.spec.instance);
         let nodes = mirrored(record, disks);
         let memory = listen(&control, &directory, &nodes).await.map_err(fault)?;
         nube_failpoint::reach("move-listening");
-        transfer::send(&mut link, &()).await.map_err(fault)?;
+        transfer::send(&mut link, &Acceptance::expecting(history))
+            .await
+            .map_err(fault)?;
         // The source opens one connection for each disk, and then one for the memory.
         let mut relays = Vec::new();
         for _ in &nodes {
@@ -297,6 +304,9 @@ impl Qemu {
             tokio::time::sleep(SOURCE_REPORT_WAIT).await;
         }
         let flows = flows.map_err(fault)?;
+        if let Some(history) = history {
+            history.receive(&mut link).await.map_err(fault)?;
+        }
         let restoring = self.restore_flows(&record.spec.port, flows);
         let (loaded, ()) = tokio::join!(tokio::time::timeout(LOAD_MAX, load(&control)), restoring);
         loaded

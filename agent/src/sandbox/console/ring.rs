@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nube_types::limits::SERIAL_RING_BYTES;
 
 /// A half is thrown away when the other is full.
-const HALF_BYTES: u64 = SERIAL_RING_BYTES / 2;
+pub const HALF_BYTES: u64 = SERIAL_RING_BYTES / 2;
 
 #[derive(Debug, Clone)]
 pub struct SerialLog {

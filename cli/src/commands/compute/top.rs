@@ -1,4 +1,4 @@
-//! `top`: shows what instances use now, or one instance's last hour.
+//! `top`: shows what instances use now, or one instance's history.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::metrics::percent;
+use nube_present::metrics::{end_ms, percent, period_name, samples};
 use nube_present::text::{amount_mib, escape};
 use nube_proto::v1::{
-    GetInstanceMetricsRequest, InstanceMetrics, ListInstanceMetricsRequest, MetricsSample,
+    GetInstanceMetricsRequest, InstanceMetrics, ListInstanceMetricsRequest, MetricsPeriod,
+    MetricsSample,
 };
 use nube_types::Labels;
 
@@ -22,15 +23,15 @@ use crate::output::table::{Style, Table};
 const REFRESH: Duration = Duration::from_secs(2);
 /// The width of a chart in characters, chosen so that its table fits 80 columns.
 const CHART_WIDTH: usize = 30;
-const HOUR_MS: u64 = 3_600_000;
 
 /// Show the CPU, memory, disk and network usage of instances.
 ///
-/// With an instance, also shows its last hour. 100% CPU is all of an instance's vCPUs. Rates are
+/// With an instance, also shows its history. 100% CPU is all of an instance's vCPUs. Rates are
 /// per second. Everything is measured on the host, so the guest needs no software.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl top --watch
+  cloudctl top web --period week
   cloudctl top web -o json")]
 pub struct Top {
     /// Name or id. Default: all running instances.
@@ -38,6 +39,9 @@ pub struct Top {
     pub instance: Option<String>,
     #[command(flatten)]
     pub filter: Filter,
+    /// How far the instance's history reaches back. A month is 30 days.
+    #[arg(long, value_enum, default_value_t = Period::Hour, requires = "instance")]
+    pub period: Period,
     /// Sort order; the largest first.
     #[arg(long, value_enum, default_value_t = Order::Cpu)]
     pub sort: Order,
@@ -53,6 +57,25 @@ pub enum Order {
     Disk,
     Network,
     Name,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Period {
+    Hour,
+    Day,
+    Week,
+    Month,
+}
+
+impl From<Period> for MetricsPeriod {
+    fn from(period: Period) -> Self {
+        match period {
+            Period::Hour => Self::Hour,
+            Period::Day => Self::Day,
+            Period::Week => Self::Week,
+            Period::Month => Self::Month,
+        }
+    }
 }
 
 pub async fn run(app: &App, args: Top) -> Result<()> {
@@ -71,6 +94,7 @@ pub async fn run(app: &App, args: Top) -> Result<()> {
             Some(name) => {
                 let request = GetInstanceMetricsRequest {
                     instance: name.clone(),
+                    period: MetricsPeriod::from(args.period).for_request(),
                 };
                 let metrics = client.call("top", request).await?;
                 clear()?;
@@ -177,14 +201,15 @@ fn table(style: Style, instances: &[InstanceMetrics]) -> String {
     table.render_or("no running instances") + &problems(instances)
 }
 
-/// Draws the peak of every two minutes, scaled to the peak of the hour. A dot marks a time without
-/// samples.
-fn chart(samples: &[&MetricsSample], value: fn(&MetricsSample) -> u64) -> String {
+/// Draws the peak of each column's time, scaled to the peak of the period. A dot marks a time
+/// without samples.
+fn chart(metrics: &InstanceMetrics, value: fn(&MetricsSample) -> u64) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let end_ms = samples.last().map_or(0, |sample| sample.time_ms);
+    let end_ms = end_ms(metrics);
+    let column_ms = metrics.period().span_ms() / CHART_WIDTH as u64;
     let mut peaks = [None; CHART_WIDTH];
-    for sample in samples {
-        let age = end_ms.saturating_sub(sample.time_ms) / (HOUR_MS / CHART_WIDTH as u64);
+    for sample in samples(metrics) {
+        let age = end_ms.saturating_sub(sample.time_ms) / column_ms;
         if let Some(peak) = peaks
             .iter_mut()
             .nth_back(usize::try_from(age).unwrap_or(usize::MAX))
@@ -210,8 +235,15 @@ fn history(style: Style, metrics: &InstanceMetrics) -> String {
         ("net in", |sample| sample.network_in_bytes_per_second),
         ("net out", |sample| sample.network_out_bytes_per_second),
     ];
-    let samples: Vec<_> = metrics.history.iter().chain(&metrics.current).collect();
-    let mut table = Table::new(style, &["", ">NOW", ">AVERAGE", ">PEAK", "LAST HOUR"]);
+    let samples: Vec<_> = samples(metrics).collect();
+    let period = period_name(metrics.period());
+    let chart_title = match metrics.period() {
+        MetricsPeriod::Unspecified | MetricsPeriod::Hour => "LAST HOUR",
+        MetricsPeriod::Day => "LAST DAY",
+        MetricsPeriod::Week => "LAST WEEK",
+        MetricsPeriod::Month => "LAST MONTH",
+    };
+    let mut table = Table::new(style, &["", ">NOW", ">AVERAGE", ">PEAK", chart_title]);
     for (name, value) in ROWS.into_iter().filter(|_| !samples.is_empty()) {
         let text = |amount| {
             if name == "cpu" {
@@ -230,7 +262,7 @@ fn history(style: Style, metrics: &InstanceMetrics) -> String {
                 .into(),
             text(values().fold(0, u64::saturating_add) / samples.len() as u64).into(),
             text(values().max().unwrap_or(0)).into(),
-            chart(&samples, value).into(),
+            chart(metrics, value).into(),
         ]);
     }
     let memory = amount_mib(metrics.memory_mib);
@@ -240,7 +272,7 @@ fn history(style: Style, metrics: &InstanceMetrics) -> String {
         escape(&metrics.instance_name),
         metrics.vcpus
     );
-    head + &table.render_or("no measurements in the last hour")
+    head + &table.render_or(&format!("no measurements in the last {period}"))
         + &problems(std::slice::from_ref(metrics))
 }
 
@@ -252,6 +284,25 @@ mod test {
     fn sizes_are_short() {
         let sizes = [0, 999, 1000, 1536, 256 << 20, 20 << 30, u64::MAX].map(bytes);
         assert_eq!(sizes, ["0B", "999B", "0.9K", "1.5K", "256M", "20G", "15E"]);
+    }
+
+    #[test]
+    fn the_month_of_a_stopped_instance_ends_with_a_gap() {
+        const DAY_MS: u64 = 86_400_000;
+        let sample = |day: u64| MetricsSample {
+            time_ms: day * DAY_MS,
+            memory_bytes: 1,
+            ..MetricsSample::default()
+        };
+        let metrics = InstanceMetrics {
+            history: [24, 25, 27].map(sample).into(),
+            period: MetricsPeriod::Month.into(),
+            period_end_ms: 30 * DAY_MS,
+            ..InstanceMetrics::default()
+        };
+        let text = history(Style::default(), &metrics);
+        assert!(text.contains("LAST MONTH"), "{text}");
+        assert!(text.contains("·██·█···\n"), "{text}");
     }
 
     #[test]

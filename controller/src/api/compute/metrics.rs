@@ -10,7 +10,7 @@ use super::stream;
 use crate::agents::metrics::measure;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{Reply, page};
+use crate::wire::{Reply, page, status};
 
 pub struct Service {
     pub context: SharedContext,
@@ -23,8 +23,18 @@ impl MetricsService for Service {
         request: Request<v1::GetInstanceMetricsRequest>,
     ) -> Reply<v1::InstanceMetrics> {
         let (caller, message) = auth::take(request)?;
+        let period = match v1::MetricsPeriod::try_from(message.period) {
+            Ok(v1::MetricsPeriod::Unspecified) => v1::MetricsPeriod::Hour,
+            Ok(period) => period,
+            Err(_) => {
+                return Err(status::invalid(
+                    "period",
+                    "an hour, a day, a week or a month",
+                ));
+            }
+        };
         let instance = stream::find(&self.context, caller.project, &message.instance).await?;
-        let mut metrics = measure(&self.context, vec![&instance], true).await;
+        let mut metrics = measure(&self.context, vec![&instance], Some(period)).await;
         Ok(Response::new(metrics.pop().unwrap_or_default()))
     }
 
@@ -44,7 +54,7 @@ impl MetricsService for Service {
             message.page_size,
             &message.page_token,
         )?;
-        let instances = measure(&self.context, page, false).await;
+        let instances = measure(&self.context, page, None).await;
         Ok(Response::new(v1::ListInstanceMetricsResponse {
             instances,
             next_page_token,

@@ -20,6 +20,7 @@ use crate::runtime::qemu::copy::STAT_BLOCK_BYTES;
 use crate::runtime::qemu::cpu::Cpu;
 use crate::runtime::qemu::{Qemu, volume};
 use crate::runtime::qemu::{tpm, uefi};
+use crate::sandbox::history::{Acceptance, History};
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
@@ -92,6 +93,7 @@ impl Qemu {
         live: &Live,
         (id, target): (OperationId, &Target),
         progress: &Progress,
+        history: &History,
     ) -> Result<(), DriverError> {
         let offer = self.offer((record, disks), live, id).await?;
         self.allow_reading(&record.spec, live).map_err(fault)?;
@@ -99,7 +101,7 @@ impl Qemu {
         let mut link = target.meet().await.map_err(fault)?;
         transfer::send(&mut link, &offer).await.map_err(fault)?;
         nube_failpoint::reach("move-offered");
-        transfer::receive::<()>(&mut link).await.map_err(fault)?;
+        let acceptance: Acceptance = transfer::receive(&mut link).await.map_err(fault)?;
         let mut sender = Sender {
             control: &control,
             mirrors: Mirrors::new(&control),
@@ -136,6 +138,9 @@ impl Qemu {
         let mut flows = flows.unwrap_or_default();
         flows.retain(|flow| flow.follows(&guest_addresses));
         transfer::send(&mut link, &flows).await.map_err(fault)?;
+        if acceptance == Acceptance::WithHistory {
+            history.send(&mut link).await.map_err(fault)?;
+        }
         transfer::receive(&mut link).await.map_err(fault)
     }
 
@@ -188,6 +193,7 @@ impl Qemu {
             cpu: Some(Cpu::query(&control).await.map_err(fault)?),
             machine,
             unplugged,
+            has_history: true,
             is_in_rescue: record.spec.rescue().is_some(),
             uefi_variables: uefi::pack(&directory.uefi_variables()).map_err(fault)?,
             tpm_state: tpm::read(&directory).map_err(fault)?,

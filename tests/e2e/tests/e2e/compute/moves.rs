@@ -2,10 +2,13 @@
 //! during the move. A container is stopped for its move.
 
 mod faults;
+mod history;
 
 use nube_harness::storage::{host_of, other_host, text};
 use nube_harness::{Cloud, Cloudctl, Process, Size, Workload, guest_of};
 use serde_json::Value;
+
+use self::history::History;
 
 const SUCCEEDED: &str = "OPERATION_STATE_SUCCEEDED";
 const PAUSE_S: f32 = 0.1;
@@ -120,11 +123,15 @@ fn ended(cloud: &Cloud, id: &str) -> anyhow::Result<Value> {
 #[ignore = "tests/run"]
 fn a_vm_moves_live_despite_a_crash_and_a_container_is_evacuated() -> anyhow::Result<()> {
     let (cloud, workload) = &start(1)?;
+    let writer_history = History::read(cloud, "writer")?;
+    let peer_history = History::read(cloud, "peer")?;
     move_live(cloud, workload)?;
+    writer_history.check_kept(cloud)?;
     // The source dies while the VM is paused. The suite `compute` tries every step.
     move_with_crash(cloud, "move-paused", false)?;
     goes_on(cloud, workload)?;
     move_live(cloud, workload)?;
+    writer_history.check_kept(cloud)?;
     let records = workload.finish(cloud)?;
 
     cloud.ctl(&["delete", "writer", "--wait"])?;
@@ -133,6 +140,8 @@ fn a_vm_moves_live_despite_a_crash_and_a_container_is_evacuated() -> anyhow::Res
     let peer = cloud.wait_state("peer", "INSTANCE_STATE_RUNNING")?;
     assert_eq!(peer["node_name"], other_host(&host));
     assert_eq!(cloud.ssh("peer", &["cat received"])?, records);
+    cloud.ctl(&["stop", "peer", "--wait"])?;
+    peer_history.check_kept(cloud)?;
     cloud.verify_bill()
 }
 

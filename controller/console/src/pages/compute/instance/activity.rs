@@ -3,12 +3,14 @@
 use nube_client::error::Result;
 use nube_client::instance;
 use nube_present::instance::render;
-use nube_present::metrics::percent;
+use nube_present::metrics::{end_ms, percent, period_name, samples};
 use nube_present::serial_log::plain;
-use nube_present::series::{self, Series};
+use nube_present::series::{self, Series, Window};
 use nube_present::text::bytes;
 use nube_proto::v1::Instance;
-use nube_proto::v1::{GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsSample};
+use nube_proto::v1::{
+    GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsPeriod, MetricsSample,
+};
 
 use super::{command, frame, get, path};
 use crate::view::{Button, Card, Choice, Field, Page, Part, Tone};
@@ -17,6 +19,15 @@ use crate::visit::{Role, Visit};
 const EVENTS_MAX: usize = 500;
 const LOG_BYTES: u64 = 64 << 10;
 const RANGE_MINUTES_DEFAULT: u16 = 60;
+/// The ranges that the graphs offer, in minutes.
+const RANGES: [(u16, &str); 6] = [
+    (10, "Last 10 minutes"),
+    (30, "Last 30 minutes"),
+    (60, "Last hour"),
+    (24 * 60, "Last day"),
+    (7 * 24 * 60, "Last week"),
+    (30 * 24 * 60, "Last month"),
+];
 const MAIN_GRAPHS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 const MS_PER_MINUTE: u64 = 60_000;
 const MILLICORES_PER_VCPU: u64 = 1000;
@@ -28,35 +39,36 @@ type Measure = (&'static str, fn(&MetricsSample) -> u64);
 
 pub async fn usage(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
-    let request = GetInstanceMetricsRequest {
-        instance: instance.id.clone(),
-    };
-    let mut metrics = visit.client.call("show usage", request).await?;
-    let mut page = frame(&visit, &instance)
-        .command(command("top", &instance))
-        .every(10);
-    if !metrics.problem.is_empty() {
-        page = page.card(Card::untitled().note(Tone::Warning, &metrics.problem));
-    }
-    if metrics.history.is_empty() && metrics.current.is_none() {
-        let text = "The host measures a server every 10 seconds while it runs.";
-        let empty = Part::empty("No measurements in the last hour", text, None);
-        return Ok(page.card(Card::untitled().with(empty)));
-    }
-    // The range counts back from the newest sample.
     let range_minutes = visit.number("minutes")?.unwrap_or(RANGE_MINUTES_DEFAULT);
     let range_ms = u64::from(range_minutes) * MS_PER_MINUTE;
-    let end_ms = metrics.history.last().map_or(0, |sample| sample.time_ms);
-    metrics
-        .history
-        .retain(|sample| end_ms.saturating_sub(sample.time_ms) <= range_ms);
-    let ranges =
-        [60, 30, 10].map(|minutes| Choice::new(minutes, format!("Last {minutes} minutes")));
-    page = page.card(Card::untitled().with(Part::filter(
-        &visit,
-        [Field::select("minutes", "Range", ranges)],
-    )));
-    Ok(charts(&metrics).into_iter().fold(page, Page::card))
+    // The shortest period that covers the range has the finest steps.
+    let period = MetricsPeriod::ALL
+        .into_iter()
+        .find(|period| period.span_ms() >= range_ms)
+        .unwrap_or(MetricsPeriod::Month);
+    let request = GetInstanceMetricsRequest {
+        instance: instance.id.clone(),
+        period: period.for_request(),
+    };
+    let metrics = visit.client.call("show usage", request).await?;
+    let ranges = RANGES.map(|(minutes, label)| Choice::new(minutes, label));
+    let range = Field::select("minutes", "Range", ranges).initially(RANGE_MINUTES_DEFAULT);
+    let mut page = frame(&visit, &instance)
+        .command(command("top", &instance).option("--period", period_name(period)))
+        .card(Card::untitled().with(Part::filter(&visit, [range])))
+        .every(10);
+    if !metrics.problem.is_empty() {
+        let text = format!("{}: {}.", instance.name, metrics.problem);
+        page = page.card(Card::untitled().note(Tone::Warning, text));
+    }
+    if samples(&metrics).next().is_none() {
+        let title = format!("No measurements for the last {}", period_name(period));
+        let text = "The host measures a server every 10 seconds while it runs.";
+        return Ok(page.card(Card::untitled().with(Part::empty(title, text, None))));
+    }
+    Ok(charts(&metrics, range_ms)
+        .into_iter()
+        .fold(page, Page::card))
 }
 
 /// Returns the graphs of CPU and network for the first tab. That tab must not wait for the host, so it
@@ -67,22 +79,30 @@ pub async fn main_graphs(visit: &Visit, instance: &Instance) -> Vec<Card> {
     }
     let request = GetInstanceMetricsRequest {
         instance: instance.id.clone(),
+        period: MetricsPeriod::Hour.for_request(),
     };
     match tokio::time::timeout(MAIN_GRAPHS_WAIT, visit.client.call("show usage", request)).await {
         Ok(Ok(metrics)) if !metrics.history.is_empty() => {
-            let [cpu, _, network, ..] = charts(&metrics);
+            // The few minutes of a new server fill the whole width.
+            let start_ms = metrics.history.first().map_or(0, |sample| sample.time_ms);
+            let span_ms = end_ms(&metrics).saturating_sub(start_ms);
+            let [cpu, _, network, ..] = charts(&metrics, span_ms);
             vec![cpu, network]
         }
         _ => Vec::new(),
     }
 }
 
-fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
+fn charts(metrics: &InstanceMetrics, span_ms: u64) -> [Card; 5] {
+    let window = Window {
+        end_ms: end_ms(metrics),
+        span_ms,
+        step_ms: metrics.period().step_ms(),
+    };
     let chart = |title: &str, measures: &[Measure], top: u64, format: &dyn Fn(u64) -> String| {
-        let samples = || metrics.history.iter().chain(&metrics.current);
         let series = measures.iter().map(|&(name, value)| Series {
             name,
-            points: samples()
+            points: samples(metrics)
                 .map(|sample| (sample.time_ms, value(sample)))
                 .collect(),
         });
@@ -92,7 +112,7 @@ fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
         });
         let picture = Part::Picture {
             label: format!("{title} over time"),
-            svg: series::svg(&series.collect::<Vec<_>>(), top, format),
+            svg: series::svg(&series.collect::<Vec<_>>(), window, top, format),
         };
         let caption = Part::text(readings.collect::<Vec<_>>().join(" · "));
         Card::new(title).half().with(picture).with(caption)
