@@ -46,7 +46,10 @@ pub const TOPICS: [(&str, &str); 11] = [
         "Billing",
         "bill invoice budget credit price webhook customer",
     ),
-    ("Project", "project invite user principal access-key whoami"),
+    (
+        "Project",
+        "project child class invite user principal access-key whoami",
+    ),
     (
         "Diagnostic",
         "status doctor why explain events watch operation",
@@ -219,6 +222,12 @@ pub enum People {
     /// End the login of `cloudctl login URL`.
     Logout,
     Invite(identity::person::Invite),
+    /// Manage projects that get their quota, money and limits from yours.
+    #[command(subcommand, arg_required_else_help = true)]
+    Child(identity::child::args::Child),
+    /// Give each person of a roster a server, and manage them together.
+    #[command(subcommand, arg_required_else_help = true)]
+    Class(identity::class::args::Class),
     /// List and remove members, and help them log in.
     #[command(subcommand, arg_required_else_help = true)]
     User(identity::person::User),
@@ -434,6 +443,8 @@ async fn dispatch_people(app: &App, command: People) -> Result<()> {
         People::Login(args) => identity::login::run(app, args).await,
         People::Logout => identity::login::log_out(app, &app.client()?).await,
         People::Invite(args) => identity::person::invite(app, app.client()?, args).await,
+        People::Child(verb) => identity::child::run(app, &app.client()?, verb).await,
+        People::Class(verb) => identity::class::run(app, &app.client()?, verb).await,
         People::User(verb) => identity::person::run(app, &app.client()?, verb).await,
         People::Customer(verb) => billing::customer::run(app, &app.client()?, verb).await,
         People::Site(verb) => site::site::run(app, &app.client()?, verb).await,

@@ -93,6 +93,14 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
         .context(format!("`{}`", path.display()))
 }
 
+/// Like [`write_private`], but replaces a regular file, whose mode may have let others read it.
+pub fn replace_private(path: &Path, content: &[u8]) -> Result<()> {
+    if path.is_file() && !path.is_symlink() {
+        std::fs::remove_file(path).context(format!("`{}`", path.display()))?;
+    }
+    write_private(path, content)
+}
+
 /// A private file reserved for a secret that does not exist yet. It is removed on drop unless it
 /// was filled.
 #[derive(Debug)]

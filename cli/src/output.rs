@@ -14,7 +14,8 @@ use prost::{Message, Name};
 use crate::args::Format;
 use table::Style;
 
-const CSV_ONLY: &str = "-o csv is for `bill`, `bill usage`, `bill report` and `invoice list`";
+const CSV_ONLY: &str = "-o csv is for `bill`, `bill usage`, `bill report`, `invoice list`, \
+                        `child list`, `class show` and `class links`";
 
 #[derive(Debug, Clone, Copy)]
 pub struct Output {

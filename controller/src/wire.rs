@@ -3,6 +3,7 @@
 pub mod convert;
 pub mod field;
 pub mod page;
+pub mod roster;
 pub mod status;
 pub mod stream;
 

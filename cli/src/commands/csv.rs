@@ -1,8 +1,10 @@
 //! `-o csv` is refused before a command can change anything. These are the exceptions.
 
 use super::billing::invoice::args::Invoice;
+use super::identity::child::args::Child;
+use super::identity::class::args::Class;
 use super::site::aws::args::Aws;
-use super::{Command, Local, Vm};
+use super::{Command, Local, People, Vm};
 
 /// Whether the command prints CSV, ignores the format, or reports other errors first.
 pub fn is_exempt(command: &Command) -> bool {
@@ -10,6 +12,8 @@ pub fn is_exempt(command: &Command) -> bool {
         command,
         Command::Bill(_)
             | Command::Invoice(Invoice::List { .. })
+            | Command::People(People::Child(Child::List))
+            | Command::People(People::Class(Class::Show(_) | Class::Links { .. }))
             | Command::List(_)
             | Command::Show(_)
             | Command::Update(_)

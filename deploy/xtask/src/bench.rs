@@ -80,6 +80,8 @@ enum Name {
     RemotePorts,
     /// A scaling group that grows to 1,000 and to 10,000 simulated instances
     ScalingGroup,
+    /// A class of 30 and of 300 people on simulated hosts
+    Class,
     /// From the first packet to the first byte of a sleeping instance, compared with a plain QEMU
     Sleep,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
@@ -94,7 +96,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 24] = [
+const ALL: [Name; 25] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -113,6 +115,7 @@ const ALL: [Name; 24] = [
     Name::Fleet,
     Name::RemotePorts,
     Name::ScalingGroup,
+    Name::Class,
     Name::Sleep,
     Name::Billing,
     Name::Ledger,
@@ -142,6 +145,7 @@ impl Name {
             Self::Fleet => "fleet",
             Self::RemotePorts => "remote-ports",
             Self::ScalingGroup => "scaling-group",
+            Self::Class => "class",
             Self::Sleep => "sleep",
             Self::Billing => "billing",
             Self::Ledger => "ledger",
@@ -233,6 +237,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Fleet,
         Name::RemotePorts,
         Name::ScalingGroup,
+        Name::Class,
         Name::Sleep,
         Name::Console,
         Name::Ec2,

@@ -8,6 +8,7 @@ pub mod aws;
 pub mod bill;
 mod call;
 mod changes;
+pub mod class;
 pub mod discovery;
 pub mod error;
 pub mod event;

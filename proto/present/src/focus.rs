@@ -13,8 +13,10 @@ use crate::text::{money, percent};
 const COLUMNS: &[&str] = &[
     "BilledCost EffectiveCost ListCost ContractedCost PricingCurrencyEffectiveCost",
     "BillingCurrency PricingCurrency",
-    "BillingAccountId SubAccountId",
-    "BillingAccountName SubAccountName",
+    "BillingAccountId",
+    "SubAccountId",
+    "BillingAccountName",
+    "SubAccountName",
     "BillingAccountType SubAccountType",
     "BillingPeriodStart",
     "BillingPeriodEnd",
@@ -57,7 +59,7 @@ const MIB_SECONDS_PER_GIB_HOUR: u128 = 1024 * SECONDS_PER_HOUR;
 
 type Row = BTreeMap<&'static str, String>;
 
-/// One project's share of the month.
+/// One project's share of the month, with that of its children.
 #[derive(Default)]
 struct Project<'a> {
     lines: Vec<&'a BillLine>,
@@ -73,8 +75,11 @@ pub fn rows(
     provider: &str,
 ) -> Vec<Vec<String>> {
     let mut projects: BTreeMap<&str, Project<'_>> = BTreeMap::new();
+    let parents = parents(invoices);
     for line in lines {
-        let project = projects.entry(&line.project_id).or_default();
+        let owner = line.project_id.as_str();
+        let payer = parents.get(owner).copied().unwrap_or(owner);
+        let project = projects.entry(payer).or_default();
         project.lines.push(line);
     }
     for invoice in invoices {
@@ -102,6 +107,18 @@ pub fn rows(
     table
 }
 
+/// Maps the id of each child project to that of the project whose invoice has a line for it.
+fn parents(invoices: &[Invoice]) -> BTreeMap<&str, &str> {
+    let pairs = invoices.iter().flat_map(|invoice| {
+        let children = invoice
+            .lines
+            .iter()
+            .filter(|line| line.kind() == InvoiceLineKind::Child);
+        children.map(|line| (line.resource.as_str(), invoice.project_id.as_str()))
+    });
+    pairs.collect()
+}
+
 /// The key in a `Row` and the name of each column.
 fn columns() -> impl Iterator<Item = (&'static str, &'static str)> {
     COLUMNS.iter().copied().flat_map(|group| {
@@ -116,19 +133,23 @@ fn project_rows(lines: &[&BillLine], documents: &[&Invoice]) -> Vec<Row> {
     let first_invoice = documents
         .iter()
         .position(|document| document.kind() != InvoiceKind::CreditNote);
-    let number = first_invoice.map_or("", |at| documents[at].number.as_str());
-    let usage_rows_nanos = sum(lines.iter().map(|line| line.amount_nanos));
-    let mut rows: Vec<Row> = lines.iter().map(|line| usage(line, number)).collect();
+    let invoice = first_invoice.map(|at| documents[at]);
+    let mut usage_rows_nanos: BTreeMap<&str, i64> = BTreeMap::new();
+    for line in lines {
+        let nanos = usage_rows_nanos.entry(&line.project_id).or_default();
+        *nanos = nanos.saturating_add(line.amount_nanos);
+    }
+    let mut rows: Vec<Row> = lines.iter().map(|line| usage(line, invoice)).collect();
     // Usage that rounds to zero gets no invoice, so nothing is billed for it.
     if let (None, Some(line)) = (first_invoice, lines.first()) {
         let base = account(&line.project_id, &line.project_name, &line.day, "");
-        let nanos = usage_rows_nanos.saturating_neg();
+        let nanos = sum(usage_rows_nanos.values().copied()).saturating_neg();
         rows.extend(charge(&base, "Adjustment", ROUNDING, nanos));
     }
     for (at, document) in documents.iter().enumerate() {
         rows.extend(adjustments(
             document,
-            (first_invoice == Some(at)).then_some(usage_rows_nanos),
+            (first_invoice == Some(at)).then(|| usage_rows_nanos.clone()),
         ));
     }
     rows
@@ -152,6 +173,8 @@ fn account(id: &str, name: &str, day: &str, number: &str) -> Row {
     Row::from([
         ("BillingAccountId", id.to_owned()),
         ("BillingAccountName", name.to_owned()),
+        ("SubAccountId", id.to_owned()),
+        ("SubAccountName", name.to_owned()),
         ("BillingPeriodStart", start.clone()),
         ("BillingPeriodEnd", end.clone()),
         ("ChargePeriodStart", start),
@@ -172,8 +195,8 @@ fn charge(base: &Row, category: &str, description: &str, nanos: i64) -> Option<R
 }
 
 /// Returns the rows that bring the usage rows to the document's gross total. `usage_rows_nanos` is
-/// the sum of the usage rows, if they belong to this document.
-fn adjustments(document: &Invoice, usage_rows_nanos: Option<i64>) -> Vec<Row> {
+/// the sum of each project's usage rows, if they belong to this document.
+fn adjustments(document: &Invoice, mut usage_rows_nanos: Option<BTreeMap<&str, i64>>) -> Vec<Row> {
     let id = &document.project_id;
     let name = &document.project_name;
     let mut base = account(id, name, &document.first_day, &document.number);
@@ -190,14 +213,31 @@ fn adjustments(document: &Invoice, usage_rows_nanos: Option<i64>) -> Vec<Row> {
         .iter()
         .partition(|line| line.kind() == InvoiceLineKind::Usage);
     let usage_nanos = sum(usage_lines.iter().map(|line| line.amount_nanos));
-    let mut rows = vec![match usage_rows_nanos {
-        Some(rows_nanos) => {
-            let difference = usage_nanos.saturating_sub(rows_nanos);
+    let (children, others): (Vec<_>, Vec<_>) = others
+        .into_iter()
+        .partition(|line| line.kind() == InvoiceLineKind::Child);
+    let mut rows = Vec::new();
+    for child in children {
+        // Only an export of all projects has the child's own rows.
+        let rows_nanos = usage_rows_nanos
+            .as_mut()
+            .and_then(|sums| sums.remove(child.resource.as_str()));
+        let description = rows_nanos.map_or("Usage of a child project", |_| ROUNDING);
+        let nanos = child.amount_nanos.saturating_sub(rows_nanos.unwrap_or(0));
+        rows.push(row("Adjustment", description, nanos).map(|mut row| {
+            row.insert("SubAccountId", child.resource.clone());
+            row.insert("SubAccountName", child.description.clone());
+            row
+        }));
+    }
+    rows.push(match usage_rows_nanos {
+        Some(sums) => {
+            let difference = usage_nanos.saturating_sub(sum(sums.into_values()));
             row("Adjustment", ROUNDING, difference)
         }
         None if is_credit_note => row("Adjustment", "Credited usage", usage_nanos),
         None => row("Adjustment", "Reissued usage", usage_nanos),
-    }];
+    });
     for line in others {
         let (category, description) = match line.kind() {
             InvoiceLineKind::MonthlyCap => {
@@ -253,8 +293,19 @@ fn quantity(amount: u64, per_unit: u128) -> String {
     format!("{}.{:0<2}", scaled / SCALE, decimals.trim_end_matches('0'))
 }
 
-/// Returns the row of a bill line. `number` is that of its invoice, and empty if there is none.
-fn usage(line: &BillLine, number: &str) -> Row {
+/// Returns the accounts of a bill line. A child project is a sub-account of its parent.
+fn line_account(line: &BillLine, invoice: Option<&Invoice>) -> Row {
+    let number = invoice.map_or("", |invoice| &invoice.number);
+    let mut row = account(&line.project_id, &line.project_name, &line.day, number);
+    if let Some(invoice) = invoice.filter(|invoice| invoice.project_id != line.project_id) {
+        row.insert("BillingAccountId", invoice.project_id.clone());
+        row.insert("BillingAccountName", invoice.project_name.clone());
+    }
+    row
+}
+
+/// Returns the row of a bill line.
+fn usage(line: &BillLine, invoice: Option<&Invoice>) -> Row {
     let [category, subcategory, name, resource_type] = service(line);
     // `is_traffic` looks at the price and the bytes, so it misses a traffic line where both are
     // zero. The service's name catches that one.
@@ -283,7 +334,7 @@ fn usage(line: &BillLine, number: &str) -> Row {
     let tags = serde_json::to_string(&line.labels).ok();
     let tags = tags.filter(|_| !line.labels.is_empty());
     let sku = &line.resource;
-    let mut row = account(&line.project_id, &line.project_name, &line.day, number);
+    let mut row = line_account(line, invoice);
     row.extend([
         ("BilledCost", money(line.amount_nanos, 2)),
         ("ChargePeriodStart", midnight(day)),
@@ -311,118 +362,4 @@ fn usage(line: &BillLine, number: &str) -> Row {
 }
 
 #[cfg(test)]
-mod test {
-    use nube_proto::v1::InvoiceLine;
-
-    use super::*;
-
-    const CENT: i64 = 10_000_000;
-
-    fn line() -> BillLine {
-        BillLine {
-            resource: "n1.large".into(),
-            resource_id: "i-1".into(),
-            project_id: "p-1".into(),
-            day: "2026-12-31".into(),
-            price_version: 2,
-            price_nanos_per_hour: 6_020_000_000,
-            seconds: 45,
-            minimum_seconds: 15,
-            amount_nanos: 100_333_333,
-            labels: [("team".to_owned(), "a\"b".to_owned())].into(),
-            ..BillLine::default()
-        }
-    }
-
-    fn document(number: &str, kind: InvoiceKind) -> Invoice {
-        let item = |kind: InvoiceLineKind, cents: i64| InvoiceLine {
-            kind: kind.into(),
-            basis_points: 1000,
-            amount_nanos: cents * CENT,
-            ..InvoiceLine::default()
-        };
-        Invoice {
-            number: number.into(),
-            kind: kind.into(),
-            project_id: "p-1".into(),
-            first_day: "2026-12-01".into(),
-            lines: vec![
-                item(InvoiceLineKind::Usage, 10),
-                item(InvoiceLineKind::Discount, -1),
-            ],
-            vat_nanos: 2 * CENT,
-            ..Invoice::default()
-        }
-    }
-
-    /// The named columns of each row.
-    fn select(lines: &[BillLine], invoices: &[Invoice], names: &str) -> Vec<String> {
-        let table = rows(lines, invoices, "EUR", "Nube");
-        let at = |name: &str| table[0].iter().position(|one| one == name).expect(name);
-        let pick = |row: &Vec<String>| {
-            let values: Vec<&str> = names
-                .split(' ')
-                .map(|name| row[at(name)].as_str())
-                .collect();
-            values.join("|")
-        };
-        table[1..].iter().map(pick).collect()
-    }
-
-    #[test]
-    fn each_document_adds_up_to_its_gross_total() {
-        let documents = [
-            document("1", InvoiceKind::Invoice),
-            document("2", InvoiceKind::CreditNote),
-        ];
-        let names = "InvoiceId ChargeCategory ChargeClass ChargeDescription BilledCost";
-        assert_eq!(
-            select(&[line()], &documents, names),
-            [
-                "1|Usage||Usage of n1.large|0.100333333",
-                "1|Adjustment||Allowances, tiers and rounding|-0.000333333",
-                "1|Credit||Discount of 10%|-0.01",
-                "1|Tax||VAT|0.02",
-                "2|Adjustment|Correction|Credited usage|-0.10",
-                "2|Credit|Correction|Discount of 10%|0.01",
-                "2|Tax|Correction|VAT|-0.02",
-            ]
-        );
-    }
-
-    #[test]
-    fn usage_without_a_document_adds_up_to_zero() {
-        let names = "InvoiceId BilledCost ChargePeriodStart BillingPeriodEnd Tags";
-        assert_eq!(
-            select(&[line()], &[], names),
-            [
-                r#"|0.100333333|2026-12-31T00:00:00Z|2027-01-01T00:00:00Z|{"team":"a\"b"}"#,
-                "|-0.100333333|2026-12-01T00:00:00Z|2027-01-01T00:00:00Z|",
-            ]
-        );
-    }
-
-    #[test]
-    fn quantities_are_in_the_unit_of_the_price() {
-        let disk = BillLine {
-            resource: "disk".into(),
-            mib_seconds: 10 * 1024 * 3600,
-            ..line()
-        };
-        let traffic = BillLine {
-            resource: "internet-out".into(),
-            bytes_out: 3 << 29,
-            price_nanos_per_gib: 2 * CENT,
-            ..line()
-        };
-        let names = "ConsumedQuantity PricingQuantity PricingUnit ListUnitPrice SkuPriceId";
-        assert_eq!(
-            select(&[line(), disk, traffic], &[], names)[..3],
-            [
-                "0.0125|0.016666666666667|Hours|6.02|n1.large/v2",
-                "10.00|10.00|GiB-Hours|6.02|disk/v2",
-                "1.50|1.50|GiB|0.02|internet-out/v2",
-            ]
-        );
-    }
-}
+mod test;

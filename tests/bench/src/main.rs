@@ -8,6 +8,7 @@ mod backups;
 mod bare_qemu;
 mod batch;
 mod billing;
+mod class;
 mod clones;
 mod cluster;
 mod compressed;
@@ -82,6 +83,7 @@ enum Part {
     Fleet,
     RemotePorts,
     ScalingGroup,
+    Class,
     Billing,
     Ledger,
     Console,
@@ -114,6 +116,7 @@ fn main() -> anyhow::Result<()> {
         Part::Fleet => runtime.block_on(fleet::run(args.quick))?,
         Part::RemotePorts => runtime.block_on(remote_ports::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
+        Part::Class => class::run(args.quick)?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
         Part::Ledger => runtime.block_on(billing::growth::run(billing::last_month()?))?,
         Part::Console => runtime.block_on(console::run(args.quick))?,

@@ -6,7 +6,10 @@ mod view;
 
 use nube_client::Client;
 use nube_client::error::{Exit, Result};
-use nube_proto::v1::{Bill, ExplainBillLineRequest, GetBillRequest, ListUsageRequest};
+use nube_present::text::escape;
+use nube_proto::v1::{
+    Bill, ExplainBillLineRequest, GetBillRequest, GetBudgetRequest, ListUsageRequest,
+};
 
 use self::args::{Bill as Args, BillVerb};
 use crate::commands::App;
@@ -23,10 +26,14 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
                 to_day: query.to.unwrap_or_default(),
                 instance: query.instance.unwrap_or_default(),
             };
+            let is_whole_month = request == GetBillRequest::default();
             let bill = get(&client, request).await?;
             let csv = || view::bill_csv(&bill, query.by);
             let table = |style| view::bill(style, &bill, query.by);
             app.output.spreadsheet(&bill, csv, table)?;
+            if is_whole_month && app.output.for_people() {
+                print_children_spending(app, &client).await?;
+            }
         }
         Some(BillVerb::Explain { line }) => explain(app, &client, line).await?,
         Some(BillVerb::Report(args)) => report::report(app, &client, args).await?,
@@ -51,6 +58,23 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
         }
     }
     Ok(0)
+}
+
+/// The bill has only the project's own usage, but its invoice also has that of its children.
+async fn print_children_spending(app: &App, client: &Client) -> Result<()> {
+    let budget = match client.call("bill", GetBudgetRequest {}).await {
+        // A controller without budgets has no child projects either.
+        Err(error) if error.is_unimplemented() => return Ok(()),
+        answer => answer?,
+    };
+    if budget.children_spent_nanos == 0 {
+        return Ok(());
+    }
+    output::print(&format!(
+        "child projects spent another {} {}; see `cloudctl child list`",
+        app.output.style().money(budget.children_spent_nanos),
+        escape(&budget.currency)
+    ))
 }
 
 /// An empty request returns the current month so far.

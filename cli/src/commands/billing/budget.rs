@@ -8,11 +8,12 @@ use nube_present::budget::{in_force, or_warnings, runway, threshold};
 use nube_proto::v1::{
     AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest,
     ListAccountsResponse, ListPaymentsRequest, RemovePaymentRequest, SetBudgetRequest,
-    SetPrepaidRequest,
+    SetPrepaidRequest, SetSleepAtLimitRequest,
 };
 
 use self::args::{Amount, Budget as Verb, Credit, Set};
 use crate::commands::App;
+use crate::commands::identity::child::args::AtLimit;
 use crate::output::table::{Fields, Style, lines, render_rows};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -20,6 +21,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let budget = match verb {
         Verb::Show => get(&client).await?,
         Verb::Delete => set(&client, SetBudgetRequest::default()).await?,
+        Verb::AtLimit { action } => {
+            let request = SetSleepAtLimitRequest {
+                request_id: client.request_id(),
+                sleep: action == AtLimit::Sleep,
+            };
+            client.call("budget", request).await?
+        }
         Verb::Set(args) => {
             let current = get(&client).await?;
             let request = SetBudgetRequest {
@@ -148,12 +156,21 @@ fn view(style: Style, budget: &Budget) -> String {
     };
     let mut fields = Fields::new("month", &budget.month)
         .with("spent", money(budget.spent_nanos))
+        .with_if(
+            budget.children_spent_nanos != 0,
+            "",
+            format!(
+                "{} of it by child projects",
+                money(budget.children_spent_nanos)
+            ),
+        )
         .with("forecast", money(budget.forecast_nanos))
         .with("per hour", money(budget.cost_nanos_per_hour))
         .with("budget", monthly);
     for configured in &budget.thresholds {
         fields = fields.with("", threshold(configured));
     }
+    fields = fields.with_if(budget.sleep_at_limit, "at limit", "instances sleep");
     let paid = budget.paid_credit_nanos;
     let granted = budget.granted_credit_nanos;
     if budget.prepaid || (paid, granted) != (0, 0) {

@@ -148,6 +148,7 @@ async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
         let next = page(response.next_page_token).await?;
         response.intervals.extend(next.intervals);
         response.traffic.extend(next.traffic);
+        response.children.extend(next.children);
         response.next_page_token = next.next_page_token;
     }
     Ok(response)

@@ -302,6 +302,7 @@ mod test {
             revision: 42,
             isolation_min: IsolationClass::Hardware.into(),
             isolation_min_binding: IsolationClass::SharedKernel.into(),
+            ..Project::default()
         }
     }
 

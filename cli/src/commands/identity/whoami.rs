@@ -2,6 +2,7 @@
 
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_present::resource::identity::project::parent_access;
 use nube_present::text::role;
 use nube_proto::v1::{AccessRole, WhoAmIRequest, WhoAmIResponse};
 
@@ -33,6 +34,7 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
         .with("context", context)
         .with("access key", &me.access_key_id)
         .with("project", project)
+        .with("parent", parent_access(&me.parent_name))
         .with("project role", describe_role(me.project_role(), false))
         .with("cluster role", describe_role(me.cell_role(), true));
     lines(fields)

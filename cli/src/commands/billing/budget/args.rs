@@ -3,12 +3,21 @@
 use clap::{Args, Subcommand};
 
 use crate::args::{parse_percent, parse_positive_amount};
+use crate::commands::identity::child::args::AtLimit;
 
 #[derive(Debug, Subcommand)]
 pub enum Budget {
     /// Show the budget, this month's spending and the forecast.
     Show,
     Set(Set),
+    /// Choose what instances do at a hard limit of the budget or the credit.
+    ///
+    /// An instance whose memory cannot be saved stops in either case.
+    #[command(after_help = "Example: cloudctl budget at-limit sleep")]
+    AtLimit {
+        /// What they do.
+        action: AtLimit,
+    },
     /// Remove the budget, which also lifts its limits.
     #[command(visible_alias = "rm")]
     Delete,

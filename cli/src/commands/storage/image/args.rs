@@ -139,9 +139,8 @@ pub enum Image {
         /// Name or id; a plain name means the newest version.
         #[arg(add = complete::names("image"))]
         image: String,
-        /// Name of the other project.
-        #[arg(long, value_name = "PROJECT")]
-        with: String,
+        #[command(flatten)]
+        with: Recipient,
     },
     /// Stop sharing an image with a project. Existing instances keep running.
     ///
@@ -150,9 +149,8 @@ pub enum Image {
         /// Name or id; a plain name means all versions.
         #[arg(add = complete::names("image"))]
         image: String,
-        /// Name of the other project.
-        #[arg(long, value_name = "PROJECT")]
-        with: String,
+        #[command(flatten)]
+        with: Recipient,
     },
     /// Delete an image. Fails while instances use it.
     #[command(visible_alias = "rm")]
@@ -265,4 +263,15 @@ pub enum ExportFormat {
     Vdi,
     Vhd,
     Ova,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct Recipient {
+    /// Name of the other project.
+    #[arg(long, value_name = "PROJECT")]
+    pub with: Option<String>,
+    /// All child projects of this project, including later ones.
+    #[arg(long)]
+    pub children: bool,
 }

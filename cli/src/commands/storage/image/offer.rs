@@ -5,6 +5,7 @@ use nube_client::error::Result;
 use nube_present::text::escape;
 use nube_proto::v1::{Image, SetImagePublicRequest, SetImageShareRequest};
 
+use super::args::Recipient;
 use crate::commands::App;
 
 pub async fn set_public(app: &App, client: &Client, image: String, public: bool) -> Result<()> {
@@ -25,18 +26,19 @@ pub async fn set_share(
     app: &App,
     client: &Client,
     image: String,
-    with: String,
+    Recipient { with, children }: Recipient,
     shared: bool,
 ) -> Result<()> {
     let request = SetImageShareRequest {
         request_id: client.request_id(),
         image: image.clone(),
-        project: with.clone(),
+        project: with.clone().unwrap_or_default(),
         shared,
+        children,
     };
     let what = if shared { "share" } else { "unshare" };
     let changed = client.call(&format!("{what} image"), request).await?;
-    let with = escape(&with);
+    let with = escape(with.as_deref().unwrap_or("each child project"));
     app.output.message(&changed, |_| match shared {
         true => format!(
             "{} is shared with {with}, and in its `cloudctl image list`\n",

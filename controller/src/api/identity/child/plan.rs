@@ -15,6 +15,8 @@ use nube_state::site::mail;
 use nube_state::{Project, Quota, Refusal, State, apply};
 use nube_types::{Name, Nanos, ProjectId};
 use tonic::Status;
+use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::char::is_combining_mark;
 
 use self::spec::Spec;
 use super::{control, cost};
@@ -295,6 +297,7 @@ impl Plan {
 fn seat_name(seat: &Seat) -> String {
     let (team, email) = identity(seat);
     let text = team + email.split('@').next().unwrap_or_default();
+    let text = String::from_iter(text.nfkd().filter(|letter| !is_combining_mark(*letter)));
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
     let mut name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
     name.truncate(SEAT_NAME_CHARS_MAX);

@@ -2,6 +2,7 @@
 
 use nube_proto::v1::{IsolationClass, Project};
 
+use super::child;
 use crate::quota::{UNLIMITED, Usage, usage};
 use crate::text::{gib_of, time};
 use crate::view::{Fields, List, Tone, Value, View};
@@ -32,6 +33,14 @@ pub fn isolation(project: &Project) -> String {
     }
 }
 
+/// Tells a child's people who else has access. The text is empty for a project without a parent.
+pub fn parent_access(parent_name: &str) -> String {
+    if parent_name.is_empty() {
+        return String::new();
+    }
+    format!("{parent_name}, whose admins can see and change everything here")
+}
+
 impl View for Project {
     const NONE: &str = "no projects";
 
@@ -55,9 +64,22 @@ impl View for Project {
     }
 
     fn details(&self) -> Fields {
-        Fields::new("name", &self.name)
+        let mut fields = Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("isolation", isolation(self))
+            .with("parent", parent_access(&self.parent_name))
+            .with("state", child::state(self.child_state()));
+        if let Some(allowance) = &self.allowance {
+            let children = format!("{} of {}", allowance.children, allowance.children_max);
+            let invitations = format!(
+                "{} of {} in 7 days",
+                allowance.invitations, allowance.invitations_max
+            );
+            fields = fields
+                .with("children", children)
+                .with("invitations", invitations);
+        }
+        child::with_limits(fields, self.limits.as_ref())
             .with_labels_and_age(&self.labels, self.created_at_ms)
             .with("revision", self.revision)
     }

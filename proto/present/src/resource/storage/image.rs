@@ -24,7 +24,11 @@ pub fn sharing(image: &Image) -> String {
     let projects = (!projects.is_empty()).then(|| format!("with {projects}"));
     let from = &image.offered_by;
     let from = (!from.is_empty()).then(|| format!("from {from}"));
-    let parts: Vec<String> = [from, public, projects].into_iter().flatten().collect();
+    let children = image.for_children.then(|| "with child projects".to_owned());
+    let parts: Vec<String> = [from, public, children, projects]
+        .into_iter()
+        .flatten()
+        .collect();
     parts.join(", ")
 }
 
@@ -53,6 +57,7 @@ fn datasource(image: &Image) -> &'static str {
 fn offer(image: &Image) -> String {
     match (image.offered_by.as_str(), image.shared_with.as_slice()) {
         ("", _) if image.public => "public".to_owned(),
+        ("", []) if image.for_children => "with children".to_owned(),
         ("", []) => or_dash(""),
         ("", [project]) => format!("with {project}"),
         ("", projects) => format!("with {}", projects.len()),

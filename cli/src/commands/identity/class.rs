@@ -1,0 +1,158 @@
+//! The `class` commands.
+
+mod access;
+pub mod args;
+mod create;
+mod selection;
+
+use futures::{StreamExt, stream};
+use nube_client::error::{Error, Result};
+use nube_client::instance::LAUNCH_ATTEMPT_MAX;
+use nube_client::{Client, class};
+use nube_present::resource::identity::child::{classes, links, title};
+use nube_present::text::plural;
+use nube_proto::v1::{Child, ChildAction, ChildState, ControlChildRequest};
+use serde_json::json;
+
+use self::args::Class as Verb;
+use self::selection::select;
+use super::child;
+use crate::commands::App;
+use crate::output::progress::Progress;
+use crate::output::table::{self, Fields, Tone, Value};
+use crate::{confirm, output};
+
+/// This many children change at once, so that a large class does not crowd out other callers.
+const CONCURRENT_CHANGES: usize = 8;
+
+pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
+    match verb {
+        Verb::Create(args) => create::run(app, client, args).await,
+        Verb::List => {
+            let classes = classes(&class::children(client, "").await?);
+            app.output.value(&json!({ "classes": classes }), |style| {
+                table::list(style, &classes)
+            })
+        }
+        Verb::Show(students) => child::print(app, select(client, &students).await?, table::list),
+        Verb::Start(students) => {
+            let children = select(client, &students).await?;
+            control(app, client, &children, ChildAction::Start, "start").await
+        }
+        Verb::Sleep(students) => {
+            let children = select(client, &students).await?;
+            control(app, client, &children, ChildAction::Sleep, "sleep").await
+        }
+        Verb::Stop(students) => {
+            let children = select(client, &students).await?;
+            control(app, client, &children, ChildAction::Stop, "stop").await
+        }
+        Verb::Reset { students, confirm } => {
+            let children = select(client, &students).await?;
+            let loss = format!("the server's files in {}", describe(&children));
+            confirm::ask(confirm, &loss, &students.class)?;
+            control(app, client, &children, ChildAction::Reset, "reset").await
+        }
+        Verb::Update { students, settings } => {
+            child::require_change(&settings)?;
+            let children = select(client, &students).await?;
+            let update =
+                async |child: &Child| child::update(client, &child.project_id, &settings).await;
+            change_each(app, client, &children, "updated", update).await
+        }
+        Verb::Delete { students, confirm } => {
+            let children = select(client, &students).await?;
+            let loss = format!("{} with all contents", describe(&children));
+            confirm::ask(confirm, &loss, &students.class)?;
+            let delete = async |child: &Child| class::delete(client, child).await;
+            change_each(app, client, &children, "deleting", delete).await
+        }
+        Verb::Terminal(server) => access::terminal(app, client, server).await,
+        Verb::Screen { server, port } => access::screen(app, client, server, port).await,
+        Verb::Links { students, out } => {
+            let children = select(client, &students).await?;
+            match out {
+                Some(path) => create::save_links(&children, &path),
+                None => output::print_csv(links(&children)),
+            }
+        }
+    }
+}
+
+/// An address selects the person's whole team, so a question names the teams.
+fn describe(children: &[Child]) -> String {
+    const NAMED_MAX: usize = 5;
+    let titles = Vec::from_iter(children.iter().take(NAMED_MAX).map(title)).join(", ");
+    let rest = if children.len() > NAMED_MAX {
+        ", ..."
+    } else {
+        ""
+    };
+    format!("{} ({titles}{rest})", plural(children.len(), "project"))
+}
+
+async fn control(
+    app: &App,
+    client: &Client,
+    children: &[Child],
+    action: ChildAction,
+    verb: &str,
+) -> Result<()> {
+    let client = client.slow(LAUNCH_ATTEMPT_MAX);
+    let send = async |child: &Child| {
+        let request = ControlChildRequest {
+            request_id: client.request_id(),
+            child: child.project_id.clone(),
+            action: action.into(),
+        };
+        client.call(verb, request).await
+    };
+    change_each(app, &client, children, &format!("{verb} requested"), send).await
+}
+
+/// Tries the change on every child that is not being deleted, and prints one result for each. The
+/// exit code is that of the first failure.
+async fn change_each<T>(
+    app: &App,
+    client: &Client,
+    children: &[Child],
+    success: &str,
+    change: impl AsyncFn(&Child) -> Result<T>,
+) -> Result<()> {
+    client.allow_mutations(children.len())?;
+    let progress = Progress::new();
+    let attempts = stream::iter(children).map(async |child| {
+        if child.state() == ChildState::Closing {
+            return Ok("deleting");
+        }
+        let track = progress.track(title(child));
+        track.doing("waiting for the answer");
+        change(child).await.map(|_| success)
+    });
+    let results: Vec<Result<&str>> = attempts.buffered(CONCURRENT_CHANGES).collect().await;
+    let mut rows = Vec::new();
+    let mut entries = Vec::new();
+    for (child, result) in children.iter().zip(&results) {
+        let outcome = match result {
+            Ok(text) => Value::from(text),
+            Err(error) => Value::new(Vec::from_iter(error.lines()).join("; "), Tone::Bad),
+        };
+        entries.push(json!({ "project_name": child.project_name, "ok": result.is_ok(), "result": outcome.text }));
+        rows.push(Fields::new("WHO", title(child)).with("RESULT", outcome));
+    }
+    app.output.value(&json!({ "results": entries }), |style| {
+        table::render_rows(style, rows, "")
+    })?;
+    let failures = Vec::from_iter(results.into_iter().filter_map(Result::err));
+    let Some(first) = failures.first() else {
+        return Ok(());
+    };
+    let error = Error::new(
+        first.exit(),
+        format!("{} of {} failed", failures.len(), children.len()),
+    );
+    Err(match first.next_step() {
+        Some(hint) => error.hint(hint),
+        None => error,
+    })
+}

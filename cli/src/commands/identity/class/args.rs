@@ -1,0 +1,134 @@
+//! Arguments of `class`.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+
+use crate::args::Confirm;
+use crate::commands::identity::child::args::Settings;
+use crate::complete;
+
+#[derive(Debug, Subcommand)]
+pub enum Class {
+    Create(Create),
+    /// List the project's classes.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show who has logged in, whose server runs, and what each has spent; also with -o csv.
+    Show(Students),
+    /// Start or wake the students' servers.
+    Start(Students),
+    /// Put the students' running servers to sleep.
+    Sleep(Students),
+    /// Shut the students' servers down.
+    Stop(Students),
+    /// Give the students' servers a new disk from the template. Their files are lost.
+    Reset {
+        #[command(flatten)]
+        students: Students,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Change the students' limits or their end. Those that you do not name stay.
+    #[command(after_help = "Examples:
+  cloudctl class update linux ann@example.edu --limit 8
+  cloudctl class update linux --ends 30d")]
+    Update {
+        #[command(flatten)]
+        students: Students,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Delete the students' projects with their contents, including protected instances.
+    ///
+    /// The deletion continues after the command returns. `class show` lists what is left.
+    #[command(visible_alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        students: Students,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Open the serial console of a student's VM, or a shell in a container.
+    Terminal(Server),
+    /// Serve the screen of a student's VM to a VNC viewer on this machine, until Ctrl-C.
+    Screen {
+        #[command(flatten)]
+        server: Server,
+        /// TCP port on 127.0.0.1 [default: a free one].
+        #[arg(long, value_name = "PORT")]
+        port: Option<u16>,
+    },
+    /// Print the links of your open invitations that were not mailed, as CSV.
+    Links {
+        #[command(flatten)]
+        students: Students,
+        /// Write them to a file that only you can read. It is replaced if it exists.
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+}
+
+/// Give each person or team of a roster a child project, an invitation and a server.
+///
+/// It first shows the plan and the highest possible cost. Run it again to continue after an
+/// interruption, or with a changed roster to add and remove people. It asks before it deletes.
+///
+/// The template and the limits apply to those who are added; `class update` changes the others'
+/// limits. The default quota is one instance of the class's type.
+#[derive(Debug, Args)]
+#[command(mut_arg("limit", |limit| limit.required(true)), mut_arg("ends", |ends| ends.required(true)))]
+#[command(after_help = "Example:
+  cloudctl class create linux --roster students.csv --image lab --limit 5 --ends 90d")]
+pub struct Create {
+    /// Lower-case letters, digits and '-'.
+    pub name: String,
+    /// A CSV or xlsx file with a column of addresses, and optionally names and teams; or only
+    /// addresses. At most 1000 people. `-` is standard input.
+    #[arg(long, value_name = "FILE")]
+    pub roster: PathBuf,
+    /// The image of the servers: one of this project, or a public one.
+    #[arg(long, value_name = "TEMPLATE", add = complete::names("image"))]
+    pub image: String,
+    /// Instance type. Default: the image's.
+    #[arg(long = "type", value_name = "TYPE")]
+    pub instance_type: Option<String>,
+    /// Send invitations although the site has single sign-on.
+    #[arg(long)]
+    pub invite: bool,
+    /// The file for the invitations' links, if the site has no mail server. It is replaced if it
+    /// exists. Default: NAME-links.csv.
+    #[arg(long, value_name = "FILE")]
+    pub links: Option<PathBuf>,
+    /// Show the plan, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub confirm: Confirm,
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+#[derive(Debug, Args)]
+pub struct Students {
+    /// Name of the class.
+    // To the API, an empty name means the children of all classes.
+    #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub class: String,
+    /// E-mail addresses, teams or child projects. Default: the whole class.
+    #[arg(value_name = "STUDENT")]
+    pub names: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct Server {
+    /// Name of the class.
+    #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub class: String,
+    /// An e-mail address, a team or a child project.
+    pub student: String,
+    /// Name or id of one of the student's instances. Default: the oldest.
+    #[arg(long, value_name = "INSTANCE")]
+    pub instance: Option<String>,
+}

@@ -1,0 +1,102 @@
+//! `class create`, and the file with the invitations' links.
+
+use std::path::Path;
+
+use nube_client::error::{Context, Result};
+use nube_client::{Client, class};
+use nube_present::resource::identity::child::{links, plan_totals};
+use nube_present::text::{escape, plural, time};
+use nube_proto::v1::{Child, ClassPlan, ClassSpec, PlanClassRequest};
+
+use super::args::Create;
+use crate::commands::App;
+use crate::output::progress::{Progress, warn};
+use crate::output::table;
+use crate::{confirm, files};
+
+pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
+    let name = args.name;
+    let limits = args.settings.limits();
+    let ends = time(limits.ends_at_ms());
+    let spec = ClassSpec {
+        name: name.clone(),
+        roster: files::read_argument(&args.roster)?.into(),
+        image: args.image,
+        instance_type: args.instance_type.unwrap_or_default(),
+        quota: Some(args.settings.quota()),
+        limits: Some(limits),
+        invite: args.invite,
+    };
+    let request = PlanClassRequest {
+        spec: Some(spec.clone()),
+    };
+    let plan = client.call("plan class", request).await?;
+    app.output.message(&plan, |style| {
+        let changes = table::list(style, &plan.changes);
+        let totals = plan_totals(&plan).with_if(!plan.changes.is_empty(), "new servers end", ends);
+        format!("{}\n\n{}", changes.trim_end(), table::lines(totals))
+    })?;
+    if args.dry_run {
+        return Ok(());
+    }
+    let deletions = class::deletions(&plan);
+    if !deletions.is_empty() {
+        let loss = format!("{} with all contents", deletions.join(", "));
+        confirm::ask(args.confirm, &loss, &name)?;
+    }
+    if !plan.changes.is_empty() {
+        apply(client, &spec, &plan, &deletions).await?;
+    }
+    if plan.needs_links {
+        let path = args
+            .links
+            .unwrap_or_else(|| format!("{name}-links.csv").into());
+        save_links(&class::children(client, &name).await?, &path).map_err(|error| {
+            error.hint(format!(
+                "the class exists; `cloudctl class links {name}` prints its links"
+            ))
+        })?;
+    }
+    eprintln!("`cloudctl class show {}` shows the class", escape(&name));
+    Ok(())
+}
+
+async fn apply(
+    client: &Client,
+    spec: &ClassSpec,
+    plan: &ClassPlan,
+    deletions: &[String],
+) -> Result<()> {
+    let total = plan.changes.len();
+    let progress = Progress::new();
+    let track = progress.track(&spec.name);
+    track.doing("applying the plan");
+    let mut reported = 0;
+    let report = |left: &ClassPlan| {
+        let done = total.saturating_sub(left.changes.len());
+        if done > reported {
+            reported = done;
+            track.done(&format!("{done} of {}", plural(total, "change")));
+        }
+    };
+    let applied = class::apply(client, spec, deletions, report).await;
+    applied.map_err(|error| error.detail("what was made stays, and the same command continues"))?;
+    Ok(())
+}
+
+/// Whoever has a link can take that person's place, so the file is private.
+pub fn save_links(children: &[Child], path: &Path) -> Result<()> {
+    let rows = links(children);
+    let count = rows.len().saturating_sub(1);
+    if count == 0 {
+        warn("you have no open invitations to pass on, so no file was written");
+        return Ok(());
+    }
+    files::replace_private(path, &nube_present::spreadsheet::csv(rows).context("csv")?)?;
+    let path = escape(&path.to_string_lossy());
+    eprintln!(
+        "wrote {} to {path}; send each person only their own",
+        plural(count, "link")
+    );
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! A roster with a header, and one person in each row below it.
+
+use std::collections::BTreeSet;
+
+use nube_types::email;
+
+use super::heading::{Header, Heading};
+use super::{People, Record, quote, team_key};
+
+/// The gradebook of Canvas has these rows, which are not people.
+const CANVAS_ROWS: [&str; 5] = [
+    "Points Possible",
+    "Manual Posting",
+    "Muted",
+    "Student, Test",
+    "Test Student",
+];
+
+pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> Result<(), String> {
+    let (titles, body): (Vec<&Record>, Vec<&Record>) = records
+        .iter()
+        .filter(|record| record.cells != header.record.cells)
+        .partition(|record| record.number < header.record.number);
+    let email_column = email_column(&header, &body)?;
+    for title in titles {
+        skip_title(title, email_column, people)?;
+    }
+    let team_column = header
+        .column(Heading::Team)
+        .or(header.column(Heading::Group));
+    let team_column =
+        team_column.filter(|column| body.iter().any(|record| record.cells.contains_key(column)));
+    if team_column.is_some() {
+        let note = "people share a server if they have the same value in the column";
+        people.note(note, header.record.number, header.record.cell(team_column));
+    }
+    for record in body {
+        let address = record.cell(Some(email_column));
+        if is_canvas_row(record) {
+            people.note(
+                "rows that Canvas adds were skipped",
+                record.number,
+                &record.line(),
+            );
+            continue;
+        }
+        if address.is_empty() {
+            return Err(format!(
+                "row {}: {} has no e-mail address in the column {}; add one or remove the row",
+                record.number,
+                quote(&record.line()),
+                quote(header.record.cell(Some(email_column)))
+            ));
+        }
+        let team = record.cell(team_column);
+        people.add(record.number, address, &name(&header, record), team)?;
+        if team_column.is_some() {
+            check_width(&header, record)?;
+            if team_key(team).is_empty() {
+                people.note(
+                    "people without a team get their own server",
+                    record.number,
+                    address,
+                );
+            }
+        }
+        let mut cells = record.cells.values();
+        if let Some(other) =
+            cells.find(|cell| cell.contains('@') && !cell.eq_ignore_ascii_case(address))
+        {
+            people.note(
+                "addresses in other columns were ignored",
+                record.number,
+                other,
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the column headed `Email`, or else the one that holds addresses.
+fn email_column(header: &Header, body: &[&Record]) -> Result<usize, String> {
+    if let Some(column) = header.column(Heading::Email) {
+        return Ok(column);
+    }
+    let cells = body.iter().flat_map(|record| &record.cells);
+    let addresses = cells.filter(|(_, cell)| cell.contains('@') && email::parse(cell).is_ok());
+    let mut columns: BTreeSet<usize> = addresses.map(|(column, _)| *column).collect();
+    let number = header.record.number;
+    match (columns.pop_first(), columns.pop_first()) {
+        (Some(column), None) => Ok(column),
+        (None, _) => Err(format!(
+            "row {number}: no column under {} has e-mail addresses; add a column `Email`",
+            quote(&header.record.line())
+        )),
+        (first, second) => Err(format!(
+            "row {number}: both {} and {} have addresses; name the right column `Email`",
+            quote(header.record.cell(first)),
+            quote(header.record.cell(second))
+        )),
+    }
+}
+
+/// Sorting a sheet can move people above its header, where they must not pass for a title.
+fn skip_title(title: &Record, email_column: usize, people: &mut People) -> Result<(), String> {
+    let cell = title.cell(Some(email_column));
+    if email::parse(cell).is_ok() {
+        return Err(format!(
+            "row {}: {} is above the header; move the row below it, or remove the row",
+            title.number,
+            quote(cell)
+        ));
+    }
+    if title.has_at_sign() {
+        people.note(
+            "rows above the header were skipped",
+            title.number,
+            &title.line(),
+        );
+    }
+    Ok(())
+}
+
+fn is_canvas_row(record: &Record) -> bool {
+    let first = record.cells.values().next();
+    !record.has_at_sign() && first.is_some_and(|cell| CANVAS_ROWS.contains(&cell.as_str()))
+}
+
+/// An unquoted comma shifts the cells after it, which would put the person into a wrong team.
+fn check_width(header: &Header, record: &Record) -> Result<(), String> {
+    match record.cells.last_key_value() {
+        Some((column, cell)) if Some(column) > header.record.cells.keys().next_back() => {
+            Err(format!(
+                "row {}: {} is in a column without a heading; name the column, or put quotes \
+             around a value that contains the separator",
+                record.number,
+                quote(cell)
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Beside one part of a name, a column such as `Nom` or `Nombre` holds the other part.
+fn name(header: &Header, record: &Record) -> String {
+    let whole = header.column(Heading::Name);
+    let first = header.column(Heading::FirstName).or(whole);
+    let last = header.column(Heading::LastName).or(whole);
+    let last = last.filter(|column| Some(*column) != first);
+    format!("{} {}", record.cell(first), record.cell(last))
+        .trim()
+        .to_owned()
+}

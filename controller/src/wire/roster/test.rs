@@ -1,0 +1,187 @@
+use std::io::{Cursor, Write};
+
+use zip::write::{SimpleFileOptions, ZipWriter};
+
+use super::{BYTES_MAX, ROWS_MAX, parse};
+
+const CLEAN: &str = "Name,Email,Team\nZoë Šimek,z@x.org,Red\nBo Li,b@x.org,Red\n";
+const PEOPLE: [&str; 2] = ["z@x.org|Zoë Šimek|Red", "b@x.org|Bo Li|Red"];
+
+fn people(file: impl AsRef<[u8]>) -> Vec<String> {
+    let rows = parse(file.as_ref()).unwrap().rows;
+    rows.iter()
+        .map(|row| format!("{}|{}|{}", row.email, row.name, row.team))
+        .collect()
+}
+
+#[track_caller]
+fn assert_refused(file: impl AsRef<[u8]>, expected: &str) {
+    let message = parse(file.as_ref()).unwrap_err();
+    assert!(message.contains(expected), "{message}");
+}
+
+fn workbook(shared_strings: &str, sheets: &[&str]) -> Vec<u8> {
+    let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
+    let options = SimpleFileOptions::default();
+    archive.start_file("xl/sharedStrings.xml", options).unwrap();
+    write!(archive, "<sst>{shared_strings}</sst>").unwrap();
+    for (index, rows) in sheets.iter().enumerate() {
+        archive
+            .start_file(format!("xl/worksheets/sheet{index}.xml"), options)
+            .unwrap();
+        write!(
+            archive,
+            "<worksheet><sheetData>{rows}</sheetData></worksheet>"
+        )
+        .unwrap();
+    }
+    archive.finish().unwrap().into_inner()
+}
+
+#[test]
+fn other_layouts_give_the_same_people() {
+    for file in [
+        CLEAN,
+        &CLEAN.replace(',', ";"),
+        &CLEAN.replace(',', "\t").replace('\n', "\r"),
+        &CLEAN.replace('\n', ",,\r\n\r\n,,\r\n"),
+        &CLEAN.replace('ë', "e\u{308}\u{202e}"),
+        &CLEAN.replace("b@x.org,Red", " B@X.org\u{a0},RED"),
+        &CLEAN.replace("Email", "Contact"),
+        &CLEAN.replacen("Red", "Ｒｅｄ.", 1),
+        &CLEAN.repeat(2),
+        &format!("\u{feff}sep=:\n{}", CLEAN.replace(',', ":")),
+        &format!("Networks; autumn\nGroup:,7\n\n{CLEAN}"),
+        "Nom;Prénom;Courriel;Équipe\nŠimek;Zoë;z@x.org;Red\nLi;Bo;b@x.org;red",
+        "First name,Last name,Email address,Groups\nZoë,Šimek,z@x.org,Red\nBo,Li,b@x.org,Red",
+        "Student,SIS Login ID,group_name\n  Points Possible,,\nZoë Šimek,z@x.org,Red\n\
+         Bo Li,b@x.org,Red\n\"Student, Test\",4fe1,",
+    ] {
+        assert_eq!(people(file), PEOPLE, "{file}");
+    }
+}
+
+#[test]
+fn other_encodings_give_the_same_people() {
+    for text in [CLEAN, &format!("\u{feff}{CLEAN}")] {
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
+            assert_eq!(people(file), PEOPLE);
+        }
+    }
+    assert_eq!(
+        people(b"Name,Email,Team\nZo\xeb \x8aimek,z@x.org,Red\nBo Li,b@x.org,Red"),
+        PEOPLE
+    );
+}
+
+#[test]
+fn a_placeholder_is_not_a_team() {
+    assert_eq!(
+        people("Email,Team\na@b,-\nc@d,N/A\ne@f,C#\ng@h,C"),
+        ["a@b||", "c@d||", "e@f||C#", "g@h||C"]
+    );
+}
+
+#[test]
+fn pasted_addresses_keep_their_names() {
+    assert_eq!(
+        people("Ann <a@b>, c@d e@f; \"Li, Bo\" <g@h>,\nDoe, Cy <i@j>; k@l\nDi Wu\tm@n"),
+        [
+            "a@b|Ann|",
+            "c@d||",
+            "e@f||",
+            "g@h|Li, Bo|",
+            "i@j|Doe Cy|",
+            "k@l||",
+            "m@n|Di Wu|"
+        ]
+    );
+}
+
+#[test]
+fn a_refusal_names_the_row_as_a_spreadsheet_does() {
+    assert_refused(
+        "Name,Email\r\n\r\n\"A\nB\",a@b\r\n\r\nBo,\r\n",
+        "row 5: `Bo` has no",
+    );
+    assert_refused("sep=;\nEmail\nbo.x.org", "row 2: `bo.x.org`");
+    assert_refused("bo.gmail.com\na@b", "row 1: `bo.gmail.com`");
+    assert_refused("a@b, bo, c@d", "row 1: `bo`");
+    assert_refused(
+        "Email,Name\na@b,\"Ann\nc@d,Cy",
+        "row 2: `Ann c@d,Cy` continues",
+    );
+    assert_refused("a@b\nEmail\nf@g", "row 1: `a@b` is above");
+    assert_refused(
+        "Email,Team\na@b,1\na@b,2",
+        "row 3: `a@b` is in the team `2`",
+    );
+    assert_refused("Email,Name,Team\na@b,Li, Bo,Red", "row 2: `Red`");
+    assert_refused("Name,Home,Work\nA,a@b,c@d", "both `Home` and `Work`");
+    assert_refused(format!("{} <a@b>", "n".repeat(101)), "shorten");
+}
+
+#[test]
+fn whatever_is_left_out_gets_a_note() {
+    for (file, expected) in [
+        ("a@b\nA@b", "one person: `a@b` in row 2"),
+        ("Email,Tutor\na@b,c@d", "ignored: `c@d` in row 2"),
+        ("Ask t@u\nEmail\na@b", "skipped: `Ask t@u` in row 1"),
+        ("a@b, bo.x.org", "name: `bo.x.org` in row 1"),
+        (CLEAN, "column: `Team` in row 1"),
+    ] {
+        let notes = parse(file.as_bytes()).unwrap().notes.concat();
+        assert!(notes.ends_with(expected), "{notes}");
+    }
+}
+
+#[test]
+fn empty_large_and_binary_files_are_refused() {
+    let addresses = |count| {
+        (0..count)
+            .map(|number| format!("s{number}@x\n"))
+            .collect::<String>()
+    };
+    assert_eq!(people(addresses(ROWS_MAX)).len(), ROWS_MAX);
+    assert_refused(addresses(ROWS_MAX + 1), "more than 1000 rows");
+    assert_refused("a@b\n".repeat(5 * ROWS_MAX) + "c@d", "more than 1000 rows");
+    assert_refused(vec![b' '; BYTES_MAX + 1], "larger than 1 MiB");
+    assert_refused("", "names nobody");
+    assert_refused("Name,Email\n", "names nobody");
+    assert_refused(b"\xd0\xcf\x11\xe0\0\0", "save it as CSV");
+}
+
+const STRINGS: &str = "<si><t>Email</t></si><si/>\
+    <si><r><t>A &amp; </t></r><r><t>Zo&#235;</t></r><rPh><t>zoe</t></rPh></si>";
+const SHEET: &str = r#"<row r="2"><c r="B2" t="s"><v>0</v></c>
+    <c r="D2" t="inlineStr"><is><t>Name</t></is></c></row><row/>
+    <row><c/><c t="str"><f>X1</f><v>a@b</v></c><c r="D4" t="s"><v>2</v></c></row>"#;
+
+#[test]
+fn the_one_sheet_with_addresses_is_read() {
+    assert_eq!(people(workbook(STRINGS, &["", SHEET])), ["a@b|A & Zoë|"]);
+    assert_refused(workbook(STRINGS, &[SHEET, SHEET]), "several sheets");
+}
+
+#[test]
+fn a_small_workbook_cannot_take_much_memory() {
+    assert_refused(workbook(&" ".repeat(20 << 20), &[SHEET]), "more than 8 MiB");
+    let long_string = format!("<si><t>{}</t></si>", "a".repeat(10_000));
+    let copies = format!("<row>{}</row>", r#"<c t="s"><v>0</v></c>"#.repeat(10_000));
+    assert_refused(workbook(&long_string, &[&copies]), "more than 8 MiB");
+    let corner = format!(r#"{SHEET}<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#);
+    assert_refused(workbook(STRINGS, &[&corner]), "row 1048576: `1`");
+}
+
+#[test]
+fn a_damaged_workbook_is_refused_or_gives_the_same_people() {
+    let file = workbook(STRINGS, &[SHEET]);
+    let expected = parse(&file);
+    for index in 0..file.len() {
+        let mut damaged = file.clone();
+        *damaged.get_mut(index).unwrap() ^= 0xff;
+        let result = parse(&damaged);
+        assert!(result.is_err() || result == expected, "byte {index}");
+    }
+}

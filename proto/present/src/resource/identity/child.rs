@@ -1,0 +1,356 @@
+//! Child projects, their limits, and the classes that they form.
+
+use std::collections::BTreeMap;
+
+use jiff::civil::Date;
+use nube_proto::v1::{
+    Attendee, Child, ChildLimits, ChildState, ClassChange, ClassChangeKind, ClassPlan,
+};
+
+use crate::expiry::parse_span;
+use crate::price_book::parse_effective;
+use crate::resource::compute::instance;
+use crate::sleep::span;
+use crate::text::{amount, cents, enum_word, money, or_dash, plural, time};
+use crate::view::{Fields, Tone, Value, View};
+
+/// Reads a future date, time or duration as Unix milliseconds. A date means the last second of
+/// that day. Dates, and times without an offset, are in UTC.
+pub fn parse_end(text: &str, now_ms: u64) -> Result<u64, String> {
+    const FORMS: &str = "give a date such as 2027-07-31, a time such as 2027-07-31T18:00+02:00, \
+                         or a duration such as 8h or 90d";
+    let text = text.trim();
+    let is_date = text.parse::<Date>().is_ok() && !text.contains(['T', 't', ' ']);
+    let end_ms = match parse_span(&text.to_ascii_lowercase().replace(' ', "")) {
+        Some(seconds) => seconds
+            .checked_mul(1000)
+            .and_then(|span_ms| now_ms.checked_add(span_ms)),
+        None if is_date => parse_effective(&format!("{text}T23:59:59")).ok(),
+        None => parse_effective(text).ok(),
+    };
+    match end_ms {
+        Some(end_ms) if end_ms > now_ms => Ok(end_ms),
+        Some(_) => Err("the end must be in the future".to_owned()),
+        None => Err(FORMS.to_owned()),
+    }
+}
+
+/// Returns the state in words, which are empty for a project that is not a child.
+pub fn state(state: ChildState) -> Value {
+    match state {
+        ChildState::Unspecified => Value::default(),
+        ChildState::Active => Value::new("active", Tone::Good),
+        ChildState::AtLimit => Value::new("at limit", Tone::Warning),
+        ChildState::Ended => Value::new("ended", Tone::Neutral),
+        ChildState::Closing => Value::new("deleting", Tone::Busy),
+    }
+}
+
+fn spending_limit(limits: &ChildLimits) -> String {
+    match limits.spending_nanos() {
+        0 => String::new(),
+        nanos if limits.monthly() => format!("{} a month", amount(nanos)),
+        nanos => amount(nanos),
+    }
+}
+
+/// Adds the limits that are set to a list of details.
+pub fn with_limits(fields: Fields, limits: Option<&ChildLimits>) -> Fields {
+    let Some(limits) = limits else {
+        return fields;
+    };
+    let action = if limits.sleep_at_limit() {
+        "instances sleep"
+    } else {
+        "instances stop"
+    };
+    let idle_seconds = limits.idle_sleep_seconds();
+    let ends_at_ms = limits.ends_at_ms();
+    let deleted_at_ms = ends_at_ms.saturating_add(u64::from(limits.grace_seconds()) * 1000);
+    fields
+        .with("spending limit", spending_limit(limits))
+        .with("at a limit", action)
+        .with("allowed types", limits.instance_types())
+        .with_if(
+            idle_seconds > 0,
+            "idle sleep",
+            format!("after at most {}", span(idle_seconds)),
+        )
+        .with_if(ends_at_ms > 0, "ends", time(ends_at_ms))
+        .with_if(ends_at_ms > 0, "deletion", time(deleted_at_ms))
+}
+
+/// Returns the child's team, or its one person's address, or else its name.
+pub fn title(child: &Child) -> &str {
+    match child.people.as_slice() {
+        _ if !child.team.is_empty() => &child.team,
+        [person] => &person.email,
+        _ => &child.project_name,
+    }
+}
+
+fn join_people(child: &Child, field: impl Fn(&Attendee) -> &str) -> String {
+    let values = child
+        .people
+        .iter()
+        .map(field)
+        .filter(|value| !value.is_empty());
+    Vec::from_iter(values).join("; ")
+}
+
+fn joined_count(child: &Child) -> usize {
+    child.people.iter().filter(|person| person.joined).count()
+}
+
+fn logged_in(child: &Child) -> String {
+    match (joined_count(child), child.people.len()) {
+        (_, 0) => String::new(),
+        (0, _) => "no".to_owned(),
+        (joined, people) if joined == people => "yes".to_owned(),
+        (joined, people) => format!("{joined} of {people}"),
+    }
+}
+
+fn servers(child: &Child) -> Value {
+    match child.instances.as_slice() {
+        [] => "none".into(),
+        [server] => instance::state(server),
+        several => Value::items(
+            several.iter().map(|server| instance::state(server).text),
+            ", ",
+        ),
+    }
+}
+
+impl View for Child {
+    const NONE: &str = "no child projects; `cloudctl child create NAME` makes one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let limits = self.limits.clone().unwrap_or_default();
+        let names = join_people(self, |person| &person.name);
+        Fields::new("WHO", Value::from(title(self)).detail(&names))
+            .with("+NAMES", or_dash(&names))
+            .with("LOGGED IN", or_dash(&logged_in(self)))
+            .with("SERVER", servers(self))
+            .with(
+                ">SPENT",
+                Value::money(self.spent_nanos).with_currency(&self.currency),
+            )
+            .with(">LIMIT", or_dash(&spending_limit(&limits)))
+            .with("STATE", state(self.state()))
+            .with("*ENDS", time(limits.ends_at_ms()))
+            .with("+PROJECT", &self.project_name)
+    }
+
+    fn details(&self) -> Fields {
+        let fields = Fields::new("name", &self.project_name)
+            .with("id", &self.project_id)
+            .with("class", &self.class_name)
+            .with("team", &self.team)
+            .with("people", join_people(self, |person| &person.email))
+            .with("state", state(self.state()))
+            .with("instances", servers(self))
+            .with(
+                "spent",
+                format!("{} {}", amount(self.spent_nanos), self.currency),
+            );
+        with_limits(fields, self.limits.as_ref())
+    }
+}
+
+impl View for ClassChange {
+    const NONE: &str = "the class already matches the roster";
+
+    fn columns(&self, _: u64) -> Fields {
+        let tone = match self.kind() {
+            ClassChangeKind::Add => Tone::Good,
+            ClassChangeKind::Delete => Tone::Bad,
+            ClassChangeKind::Update | ClassChangeKind::Unspecified => Tone::Neutral,
+        };
+        let kind = enum_word(self.kind().as_str_name(), "CLASS_CHANGE_KIND");
+        Fields::new("CHANGE", Value::new(kind, tone))
+            .with("PROJECT", &self.project_name)
+            .with("PEOPLE", self.emails.join(", "))
+            .with("WHAT HAPPENS", &self.description)
+    }
+}
+
+/// Returns the size and the highest cost of a planned class.
+pub fn plan_totals(plan: &ClassPlan) -> Fields {
+    let servers = plural(plan.children as usize, "server");
+    let cost = cents(plan.highest_cost_nanos);
+    Fields::new("people", plan.people)
+        .with("size", format!("{servers} of type {}", plan.instance_type))
+        .with(
+            "highest cost",
+            format!("{cost} {} without VAT", plan.currency),
+        )
+}
+
+/// The totals of the children with one class name.
+#[derive(Debug, Default, serde::Serialize)]
+pub struct Class {
+    pub name: String,
+    pub children: usize,
+    pub people: usize,
+    pub joined: usize,
+    pub spent_nanos: i64,
+    pub currency: String,
+    /// The latest end of a child.
+    pub ends_at_ms: u64,
+}
+
+/// Returns the classes of these children, ordered by name.
+pub fn classes(children: &[Child]) -> Vec<Class> {
+    let mut classes: BTreeMap<&str, Class> = BTreeMap::new();
+    for child in children.iter().filter(|child| !child.class_name.is_empty()) {
+        let class = classes.entry(&child.class_name).or_insert_with(|| Class {
+            name: child.class_name.clone(),
+            currency: child.currency.clone(),
+            ..Class::default()
+        });
+        class.children += 1;
+        class.people += child.people.len();
+        class.joined += joined_count(child);
+        class.spent_nanos = class.spent_nanos.saturating_add(child.spent_nanos);
+        let ends_at_ms = child.limits.as_ref().map_or(0, ChildLimits::ends_at_ms);
+        class.ends_at_ms = class.ends_at_ms.max(ends_at_ms);
+    }
+    classes.into_values().collect()
+}
+
+impl View for Class {
+    const NONE: &str = "no classes; `cloudctl class create --help` shows how to make one";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::new("NAME", &self.name)
+            .with(">PROJECTS", self.children)
+            .with(">PEOPLE", self.people)
+            .with(">LOGGED IN", self.joined)
+            .with(
+                ">SPENT",
+                Value::money(self.spent_nanos).with_currency(&self.currency),
+            )
+            .with("ENDS", time(self.ends_at_ms))
+    }
+}
+
+/// Puts a header above the rows, and keeps a spreadsheet from running any cell as a formula.
+fn sheet<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Vec<Vec<String>> {
+    let all = std::iter::once(header.map(str::to_owned)).chain(rows);
+    all.map(|row| row.map(crate::spreadsheet::not_a_formula).into())
+        .collect()
+}
+
+/// Returns a header and one row for each child, so that the spending adds up.
+pub fn spreadsheet(children: &[Child]) -> Vec<Vec<String>> {
+    let header = [
+        "project",
+        "team",
+        "email",
+        "name",
+        "logged_in",
+        "server",
+        "state",
+        "spent",
+        "limit",
+        "currency",
+        "ends",
+    ];
+    let rows = children.iter().map(|child| {
+        let limits = child.limits.clone().unwrap_or_default();
+        let limit_nanos = limits.spending_nanos.filter(|nanos| *nanos > 0);
+        let ends_at_ms = limits.ends_at_ms.filter(|ends_at_ms| *ends_at_ms > 0);
+        [
+            child.project_name.clone(),
+            child.team.clone(),
+            join_people(child, |person| &person.email),
+            join_people(child, |person| &person.name),
+            logged_in(child),
+            servers(child).text,
+            state(child.state()).text,
+            money(child.spent_nanos, 2),
+            limit_nanos.map(|nanos| money(nanos, 2)).unwrap_or_default(),
+            child.currency.clone(),
+            ends_at_ms.map(time).unwrap_or_default(),
+        ]
+    });
+    sheet(header, rows)
+}
+
+/// Returns a header and one row for each invitation that the caller must pass on.
+pub fn links(children: &[Child]) -> Vec<Vec<String>> {
+    let rows = children.iter().flat_map(|child| {
+        let invited = child
+            .people
+            .iter()
+            .filter(|person| !person.invitation_url.is_empty());
+        invited.map(|person| {
+            [
+                &person.email,
+                &person.name,
+                &child.team,
+                &person.invitation_url,
+            ]
+            .map(String::clone)
+        })
+    });
+    sheet(["email", "name", "team", "link"], rows)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn an_end_is_a_future_date_time_or_duration() {
+        let now_ms = parse_effective("2027-01-03T12:00Z").unwrap();
+        for (text, expected) in [
+            ("2027-01-03", "2027-01-03 23:59:59Z"),
+            ("2027-07-31 18:00", "2027-07-31 18:00:00Z"),
+            ("2027-07-31T18:00+02:00", "2027-07-31 16:00:00Z"),
+            (" 2 D", "2027-01-05 12:00:00Z"),
+        ] {
+            assert_eq!(parse_end(text, now_ms).map(time).as_deref(), Ok(expected));
+        }
+        for text in [
+            "",
+            "now",
+            "0s",
+            "2027-01-02",
+            "01/02/2028",
+            "2027-02-30",
+            "999999999999d",
+        ] {
+            assert!(parse_end(text, now_ms).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn exports_keep_names_as_text_and_only_one_has_links() {
+        let invited = Attendee {
+            email: "a@b".into(),
+            name: "=1+1".into(),
+            joined: false,
+            invitation_url: "secret".into(),
+        };
+        let joined = Attendee {
+            email: "c@d".into(),
+            joined: true,
+            ..Attendee::default()
+        };
+        let children = [Child {
+            team: "@red".into(),
+            people: vec![invited, joined],
+            ..Child::default()
+        }];
+        assert_eq!(
+            spreadsheet(&children)[1].join("|"),
+            "|'@red|a@b; c@d|'=1+1|1 of 2|none||0.00|||"
+        );
+        assert_eq!(links(&children)[1..], [["a@b", "'=1+1", "'@red", "secret"]]);
+    }
+}
