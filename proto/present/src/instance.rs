@@ -251,7 +251,9 @@ fn launched(event: &Event, detail: &str) -> String {
 /// Who did what, and why.
 fn sentence(event: &Event) -> String {
     let actor = match actor(event) {
-        "" => "the control plane",
+        // A tenant gets only the kind of a host or a controller.
+        "" | "controller" => "the control plane",
+        "agent" => "its host",
         actor => actor,
     };
     let action_text = match event.action.as_str() {
@@ -264,6 +266,7 @@ fn sentence(event: &Event) -> String {
         "instance.delete" => format!("{actor} asked to delete it"),
         "instance.exec" => format!("{actor} ran a command in it"),
         "instance.restore" => format!("{actor} asked to restore it"),
+        "backup.schedule" => format!("{actor} changed its backup schedule"),
         "instance.rebuild" => format!("{actor} asked to rebuild it"),
         "instance.restored" => return format!("restoring its data: {}", event.detail),
         // The detail is the state and its reason.

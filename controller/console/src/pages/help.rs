@@ -8,7 +8,7 @@ use crate::view::{Card, Page, Part, Table, Value};
 use crate::visit::Visit;
 
 /// A task, the page at which it starts, and its steps.
-const TASKS: [(&str, &str, &str); 7] = [
+const TASKS: [(&str, &str, &str); 9] = [
     (
         "Put a website online",
         "/instances",
@@ -43,6 +43,16 @@ const TASKS: [(&str, &str, &str); 7] = [
         "Work with others",
         "/members",
         "Invite them by e-mail, and choose what each may do.",
+    ),
+    (
+        "Use cloudctl or AWS tools",
+        "/access-keys",
+        "Create an access key, and paste its example into a shell.",
+    ),
+    (
+        "Close the account",
+        "/members",
+        "An admin of the project does that below the list of members.",
     ),
 ];
 

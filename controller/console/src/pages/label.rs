@@ -114,6 +114,8 @@ async fn edit_form(visit: Visit) -> Result<Form> {
     let command = edits.fold(command, Command::argument);
     let back = match current.kind.as_str() {
         "ssh_key" => "SSH keys".to_owned(),
+        "instance" => "Server".to_owned(),
+        "nat_gateway" => "NAT gateways".to_owned(),
         kind => capitalized(&kind.replace('_', " ")),
     };
     Ok(Form::new("Edit labels", "Save labels", command)

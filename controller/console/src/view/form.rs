@@ -50,8 +50,12 @@ impl Command {
             .map(str::trim)
             .filter(|line| !line.is_empty())
             .collect();
-        // The placeholder leaves out `_mib`, because sizes are typed with a unit or in GiB.
-        let placeholder = field.name.trim_end_matches("_mib").to_uppercase();
+        // The placeholder leaves out the API's unit, because people type other units.
+        let placeholder = field
+            .name
+            .trim_end_matches("_mib")
+            .trim_end_matches("_nanos")
+            .to_uppercase();
         let is_needed = field.is_required || field.is_needed_by_command;
         let values = match given.is_empty() && is_needed {
             true => vec![placeholder.as_str()],

@@ -77,6 +77,10 @@ impl Frame<'_> {
         self.visit.has(Role::Operator) && !self.visit.base.is_empty() && !is_member
     }
 
+    fn account_icon(&self) -> &'static str {
+        crate::assets::icon!("circle-user")
+    }
+
     fn has_filter(&self) -> bool {
         self.has(|part| matches!(part, Part::Filter(_)))
     }

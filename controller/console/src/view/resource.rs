@@ -9,6 +9,8 @@ use crate::visit::base_of;
 
 /// The facts that hold a message of Nube's, and never a user's text.
 const MESSAGES: [&str; 2] = ["Problem", "ACL"];
+/// The columns that most lists leave empty. They are shown only if a row has a value.
+const RARE_COLUMNS: [&str; 4] = ["Labels", "Hosts", "Copied", "Zone"];
 
 impl Value {
     pub fn from_view(value: view::Value) -> Self {
@@ -68,7 +70,18 @@ impl Table {
             table.columns = columns;
             table.rows.push(values);
         }
-        table
+        let unused = Vec::from_iter(
+            RARE_COLUMNS
+                .into_iter()
+                .filter(|heading| !table.has_values(heading)),
+        );
+        table.without(&unused)
+    }
+
+    fn has_values(&self, heading: &str) -> bool {
+        let column = self.columns.iter().position(|(name, _)| name == heading);
+        let mut values = self.rows.iter().filter_map(|row| row.get(column?));
+        values.any(|value| !value.is_empty())
     }
 
     /// Appends a column, with a value for each row.

@@ -48,7 +48,7 @@ async fn show(visit: Visit) -> Result<Page> {
         to_day,
         ..Default::default()
     };
-    let report = nube_client::bill::report(&visit.client, request).await?;
+    let mut report = nube_client::bill::report(&visit.client, request).await?;
     // The bill uses the report's days, so that both agree if the month ends in between.
     let request = GetBillRequest {
         from_day: report.from_day.clone(),
@@ -70,6 +70,9 @@ async fn show(visit: Visit) -> Result<Page> {
         let from = &report.from_day;
         let to = &report.to_day;
         let label = format!("Cost per day from {from} to {to}, and the largest costs");
+        for row in &mut report.rows {
+            row.name = super::price::resource_title(&row.key);
+        }
         let svg = chart::svg_without_totals(&report);
         summary = summary.with(Part::Picture { label, svg });
     }

@@ -171,7 +171,7 @@ pub fn resource_title(resource: &str) -> String {
     }
     let title = match resource {
         "exposed-port" => "Exposed port",
-        "address" => "Elastic address",
+        "address" => "Public address",
         "backup" => "Backup storage",
         "disk" => "Disk storage",
         "image" => "Image storage",

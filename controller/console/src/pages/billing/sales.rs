@@ -73,7 +73,7 @@ pub fn table(visit: &Visit, invoices: &[Invoice]) -> Part {
                 .map(|invoice| Value::from(&invoice.project_name)),
         )
         .column("Actions", invoices.iter().map(actions));
-    let none = Part::text("There is no such invoice. They are issued after each month.");
+    let none = Part::text("No invoices to show. They are issued after each month.");
     table.paged_in_order(visit, "").or(none)
 }
 

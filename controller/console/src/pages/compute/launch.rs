@@ -357,12 +357,12 @@ fn main_fields() -> [Field; 3] {
     [
         Field::text("expose", "Reachable from the internet on these ports")
             .example("80, 443")
-            .help("A web server needs 80, and SSH needs 22. Each gets a public port, and the firewall is opened for it."),
+            .help("Enter 80 for a web server, and 22 for SSH. Each gets a public port, and the firewall is opened for it. Empty opens none."),
         Field::checkbox("backups", "Back it up every day")
             .help("The last 7 backups are kept. Their storage is billed."),
         Field::new(Control::FileArea, "user_data", "Setup script (user-data)")
             .example("#!/bin/sh\napt-get update && apt-get install -y nginx")
-            .help("A script or cloud-config that runs once as root."),
+            .help("A script or cloud-config that runs once as root, for example to install a web server. Empty runs nothing."),
     ]
 }
 

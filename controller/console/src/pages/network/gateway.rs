@@ -57,7 +57,8 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn create_form(_: Visit) -> Result<Form> {
-    let form = Form::new("Create a gateway", "Create gateway", "gateway create");
+    let form = Form::new("Create a gateway", "Create gateway", "gateway create")
+        .summary("Attach it to a network afterwards, to connect that network to the internet.");
     Ok(form.parent("Gateways", LIST))
 }
 

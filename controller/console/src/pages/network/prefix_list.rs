@@ -1,6 +1,6 @@
 //! Prefix lists: list, create, change and delete.
 
-use nube_client::error::Result;
+use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::network::prefix_list::entries;
 use nube_proto::v1::{
     CreatePrefixListRequest, DeletePrefixListRequest, ListPrefixListsRequest, PrefixList,
@@ -11,7 +11,7 @@ use crate::action::Done;
 use crate::pages::label;
 use crate::route::Route;
 use crate::sitemap::Menu;
-use crate::view::{Command, Field, Form, Page, Table};
+use crate::view::{Command, Field, Form, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
 
 const TITLE: &str = "Prefix lists";
@@ -81,12 +81,26 @@ async fn create(visit: Visit) -> Result<Done> {
 }
 
 async fn form(visit: &Visit, title: &str, subcommand: &'static str) -> Result<Form> {
-    Ok(Form::new(
-        title,
-        title,
-        Command::new(subcommand).argument(label::existing(visit, "prefix_list").await?),
-    )
-    .parent(TITLE, LIST))
+    let request = ListPrefixListsRequest::default();
+    let lists = visit
+        .client
+        .all("list prefix lists", request)
+        .await?
+        .prefix_lists;
+    let reference = visit.parameter("id");
+    let list = lists
+        .into_iter()
+        .find(|list| list.id == reference || list.name == reference);
+    let list =
+        list.ok_or_else(|| Error::new(Exit::NotFound, "This prefix list does not exist."))?;
+    let command = Command::new(subcommand).argument(&list.name);
+    let ranges = Value {
+        chips: list.entries.into_keys().collect(),
+        ..Value::default()
+    };
+    Ok(Form::new(format!("{title} {}", list.name), title, command)
+        .note(Part::facts([("Ranges", ranges)]))
+        .parent(TITLE, LIST))
 }
 
 async fn edit_form(visit: Visit) -> Result<Form> {

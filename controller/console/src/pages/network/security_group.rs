@@ -152,7 +152,8 @@ async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
         let is_last = is_default(group) && instance.security_groups.len() == 1;
         [button(visit, group, "Remove", &remove)
             .disabled_if(is_last, "Apply another group to it first")]
-    });
+    })
+    .without(&["Type", "Price per hour"]);
     let card = Card::new("Servers").button(button(visit, group, "Apply to a server", "apply"));
     if instances.len() < group.instances as usize {
         let text = format!(

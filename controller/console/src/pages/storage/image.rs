@@ -96,6 +96,8 @@ fn path(image: &Image, rest: &str) -> String {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListImagesRequest::default();
     let mut list = visit.list("list images", request).await?;
+    // Snapshots have their own list, and the image of clones ends with them.
+    list.images.retain(|image| image.clones_of.is_empty());
     list.images.sort_by_cached_key(title);
     let currency = launch::prices(&visit).await?.currency;
     let launch = |image: &Image| [launch::button(&visit, "Launch", &image.id)];

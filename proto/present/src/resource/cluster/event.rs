@@ -27,6 +27,8 @@ fn actor_column(event: &Event) -> Value {
     value.exact = Some(event.actor.clone());
     match actor(event).split_once('/').unwrap_or((actor(event), "")) {
         ("user", name) => value.brief(name),
+        // A person who accepts an invitation or logs in is not authenticated yet.
+        ("anonymous", "") if event.action == "principal.role" => value.brief("Login page"),
         // A tenant gets only the kind of these actors.
         ("agent", "") => value.brief("Host"),
         ("controller", "") => value.brief("System"),
@@ -51,6 +53,7 @@ fn action(code: &str) -> String {
     let words = code
         .replace(".state", ".state changed")
         .replace("principal", "member")
+        .replace("nat_gateway", "NAT gateway")
         .replace("ssh", "SSH");
     let words = words.replace("instance.", "server.");
     capitalized(&words.replace('_', " ").replace('.', ": "))

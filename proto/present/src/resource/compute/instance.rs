@@ -46,13 +46,28 @@ pub fn image_title(instance: &Instance) -> String {
     }
 }
 
-fn image(instance: &Instance, text: &str) -> Value {
-    let kind = match instance.kind() {
+/// Returns the console's word for a kind of instance.
+pub(super) fn kind_title(kind: InstanceKind) -> String {
+    match kind {
         InstanceKind::Machine => "VM".to_owned(),
         other => kind_word(other),
-    };
+    }
+}
+
+fn image(instance: &Instance, text: &str) -> Value {
     let link = Value::link(text, "image", &instance.image_id);
-    link.brief(image_title(instance)).detail(kind)
+    link.brief(image_title(instance))
+        .detail(kind_title(instance.kind()))
+}
+
+/// Returns the instance's own public address, or else its first exposed port.
+fn public_address(instance: &Instance) -> String {
+    match instance.exposed_ports.first() {
+        Some(port) if instance.elastic_address.is_empty() => {
+            format!("{}:{}", port.public_address, port.public_port)
+        }
+        _ => instance.elastic_address.clone(),
+    }
 }
 
 fn node(instance: &Instance) -> Value {
@@ -73,7 +88,7 @@ fn node(instance: &Instance) -> Value {
 /// Qualifies the price of an instance that is not being billed at that price.
 fn price_note(instance: &Instance) -> String {
     if instance.is_asleep() {
-        return "when awake; sleep has its own price".to_owned();
+        return "while it is awake".to_owned();
     }
     if instance.state() == InstanceState::Running && !is_paused(instance) {
         return String::new();
@@ -93,7 +108,7 @@ impl View for Instance {
             "" => state(self),
             reason => state(self).detail(reason),
         };
-        let address = Value::code(&self.private_ip).detail(&self.elastic_address);
+        let address = Value::code(&self.private_ip).detail(public_address(self));
         let price = Value::from(money(self.price_nanos_per_hour, 4)).detail(price_note(self));
         Fields::new("NAME", Value::link(&self.name, "instance", &self.id))
             .with("TYPE", Value::from(&self.instance_type).detail(size))
@@ -224,14 +239,19 @@ fn with_recovery(fields: Fields, instance: &Instance) -> Fields {
         .with("restored", last_restore(instance))
 }
 
-fn host_failure(instance: &Instance) -> String {
+fn host_failure(instance: &Instance) -> Value {
     match instance.on_host_failure() {
-        HostFailurePolicy::Unspecified => String::new(),
+        HostFailurePolicy::Unspecified => Value::default(),
         HostFailurePolicy::Restore => {
             let delay = interval(instance.restore_delay_seconds.into());
-            format!("restore, after {delay} without contact to the controllers")
+            format!("restore, after {delay} without contact to the controllers").into()
         }
-        policy => enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY"),
+        HostFailurePolicy::Keep => {
+            Value::from("keep").brief("wait for the host, and keep the disk")
+        }
+        HostFailurePolicy::Replace => {
+            Value::from("replace").brief("start on another host, with a new disk")
+        }
     }
 }
 
@@ -324,6 +344,6 @@ mod test {
         instance.set_state(InstanceState::Running);
         assert_eq!(price_note(&instance), "");
         instance.sleep.get_or_insert_default().asleep = true;
-        assert_eq!(price_note(&instance), "when awake; sleep has its own price");
+        assert_eq!(price_note(&instance), "while it is awake");
     }
 }

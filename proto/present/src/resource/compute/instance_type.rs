@@ -2,6 +2,7 @@
 
 use nube_proto::v1::InstanceType;
 
+use super::instance::kind_title;
 use crate::text::{amount, kind_word, mib, money};
 use crate::view::{Fields, Value, View};
 
@@ -20,7 +21,10 @@ impl View for InstanceType {
         let rounded = format!("{} {}", amount(self.price_nanos_per_month), self.currency);
         let monthly = Value::from(money(self.price_nanos_per_month, 2)).brief(rounded);
         Fields::new("NAME|Type", Value::from(&self.name).detail(retired))
-            .with("FOR", kind_word(self.kind()))
+            .with(
+                "FOR",
+                Value::from(kind_word(self.kind())).brief(kind_title(self.kind())),
+            )
             .with(">VCPUS", self.vcpus)
             .with(">MEMORY", mib(self.memory_mib))
             .with(">DISK", mib(self.disk_mib))

@@ -93,7 +93,7 @@ impl View for Member<'_> {
         Fields::new("MEMBER", title(principal))
             .with("ROLE", role(binding.role()))
             .with("LOGIN", login)
-            .with("*NAME|Name in the audit log", &principal.name)
+            .with("*NAME|Name in the API", &principal.name)
     }
 }
 

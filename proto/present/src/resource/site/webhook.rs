@@ -17,7 +17,7 @@ impl View for Webhook {
         };
         Fields::new("NAME", &self.name)
             .with("FOR", if is_shared { "all" } else { "project" })
-            .with("URL", &self.url)
+            .with("URL|URL", &self.url)
             .with(">PENDING", self.pending)
             .with("RESULT", result)
             .with("+TRIED", time(self.last_attempt_ms))

@@ -70,11 +70,9 @@ async fn backups(visit: &Visit, instance: &Instance, root_id: &str) -> Result<Ca
     backups.sort_by_key(|backup| Reverse(backup.created_at_ms));
     let back_up = action(visit, instance, "Back up now", "/back-up").primary();
     let card = backup::with_last_attempt(visit, back_up, root_id).await?;
-    let table = backup::table(
-        visit,
-        &backups,
-        Some(instance.id.as_str()).filter(|_| instance.desired_state() != DesiredState::Deleted),
-    );
+    let table = backup::table(visit, &backups, |_| {
+        (instance.desired_state() != DesiredState::Deleted).then(|| instance.id.clone())
+    });
     let next = "A backup brings this server back after a mistake or the loss of its host.";
     Ok(card.with(
         table

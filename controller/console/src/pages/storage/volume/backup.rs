@@ -7,12 +7,13 @@ use nube_present::resource::cluster::operation;
 use nube_present::resource::storage::backup::warning;
 use nube_proto::v1::AcknowledgeBackupRequest;
 use nube_proto::v1::{
-    Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
+    Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, DesiredState, GetBackupRequest,
     ListBackupsRequest, OperationKind, OperationState, Volume,
 };
 
 use super::{action, button, path, schedule};
 use crate::action::Done;
+use crate::pages::choice;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::view::for_browser;
@@ -47,12 +48,17 @@ pub async fn get(visit: &Visit) -> Result<Backup> {
     visit.client.call("show backup", request).await
 }
 
-/// Returns the table of backups. `instance` is the id of the instance that they can be restored to.
-pub fn table(visit: &Visit, backups: &[Backup], instance: Option<&str>) -> Table {
+/// Returns the table of backups. `instance_of` gives the id of the instance that one can be
+/// restored to.
+pub fn table(
+    visit: &Visit,
+    backups: &[Backup],
+    instance_of: impl Fn(&Backup) -> Option<String>,
+) -> Table {
     let buttons = |backup: &Backup| {
         let button =
             |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", backup.id));
-        let in_place = instance.map(|id| {
+        let in_place = instance_of(backup).map(|id| {
             visit.button(
                 Role::Member,
                 "Restore",
@@ -84,8 +90,15 @@ async fn list(visit: Visit) -> Result<Page> {
     list.backups
         .sort_by_key(|backup| Reverse(backup.created_at_ms));
     let servers = Button::new("Show servers", "/instances");
-    let table = table(&visit, &list.backups, None)
-        .without(&["Made by"])
+    let instances = choice::first_instances(&visit).await?.instances;
+    let instance_of = |backup: &Backup| {
+        let source = instances
+            .iter()
+            .find(|instance| instance.id == backup.source_id)?;
+        (source.desired_state() != DesiredState::Deleted).then(|| source.id.clone())
+    };
+    let table = table(&visit, &list.backups, instance_of)
+        .without(&["Made by", "Size"])
         .paged_in_order(&visit, &list.next_page_token)
         .or_empty(
             "No backups yet",
@@ -93,7 +106,7 @@ async fn list(visit: Visit) -> Result<Page> {
             Some(servers),
         );
     Ok(Page::new("Backups")
-        .summary("Copies of disks, which stay when their disk is deleted. To put one back on its server, open that server's Backups tab.")
+        .summary("Copies of disks, which stay when their disk is deleted. A server's Backups tab takes and restores its own.")
         .card(Card::untitled().with(table))
         .command(Command::new("backup list"))
         .watch(&["backup"]))
@@ -136,7 +149,7 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
     backups.sort_by_key(|backup| Reverse(backup.created_at_ms));
     let next = "Back up the volume to keep a copy of its data in the object store.";
     Ok(card.with(
-        table(visit, &backups, None)
+        table(visit, &backups, |_| None)
             .without(&["Disk"])
             .paged_in_order(visit, "")
             .or_empty("No backups yet", next, None),
@@ -184,7 +197,7 @@ async fn restore_form(visit: Visit) -> Result<Form> {
     let quote = crate::pages::billing::price::quote(&visit, request, "disk").await?;
     let command = Command::new("backup restore").argument(&backup.name);
     let form = Form::new(
-        format!("Restore backup {}", backup.name),
+        format!("New volume from {}", backup.name),
         "Create volume",
         command,
     )

@@ -188,7 +188,9 @@ impl Person<'_> {
 
     fn read_the_history_of_restores(&self) -> Result<()> {
         ctl(self.cloud, "snapshot create before --from storefront")?;
-        self.open("/instances/storefront/backups/good/restore")?;
+        self.open("/volumes/backups")?;
+        self.browser
+            .click("table a[href*='/instances/'][href$='/restore']")?;
         self.submit("It has finished")?;
         ctl(self.cloud, "snapshot restore before --wait")?;
         self.open("/instances/storefront")?;
