@@ -76,7 +76,8 @@ pub enum Class {
 /// interruption, or with a changed roster to add and remove people. It asks before it deletes.
 ///
 /// The template and the limits apply to those who are added; `class update` changes the others'
-/// limits. The default quota is one instance of the class's type.
+/// limits. The default quota is one instance of the class's type. A new class cannot have
+/// `--limit none` or `--ends never`.
 #[derive(Debug, Args)]
 #[command(mut_arg("limit", |limit| limit.required(true)), mut_arg("ends", |ends| ends.required(true)))]
 #[command(after_help = "Example:
