@@ -51,23 +51,23 @@ pub struct Row {
 struct Record {
     /// Counts from 1, as a spreadsheet does.
     number: usize,
-    /// The cells that are not empty, by their column from 0.
-    cells: BTreeMap<usize, String>,
+    /// The fields that are not empty, by their column from 0.
+    fields: BTreeMap<usize, String>,
 }
 
 impl Record {
-    fn cell(&self, column: Option<usize>) -> &str {
-        let cell = column.and_then(|column| self.cells.get(&column));
-        cell.map_or("", String::as_str)
+    fn field(&self, column: Option<usize>) -> &str {
+        let field = column.and_then(|column| self.fields.get(&column));
+        field.map_or("", String::as_str)
     }
 
     fn line(&self) -> String {
-        let cells: Vec<&str> = self.cells.values().map(String::as_str).collect();
-        cells.join(", ")
+        let fields: Vec<&str> = self.fields.values().map(String::as_str).collect();
+        fields.join(", ")
     }
 
     fn has_at_sign(&self) -> bool {
-        self.cells.values().any(|cell| cell.contains('@'))
+        self.fields.values().any(|field| field.contains('@'))
     }
 }
 

@@ -6,10 +6,10 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::Record;
 
-/// A longer cell is a sentence, such as a title that mentions e-mail.
+/// A longer field is a sentence, such as a title that mentions e-mail.
 const HEADING_CHARACTERS_MAX: usize = 40;
-/// The search for the header ends after this many cells, so that a large file costs no more.
-const SEARCHED_CELLS_MAX: usize = 2000;
+/// The search for the header ends after this many fields, so that a large file costs no more.
+const SEARCHED_FIELDS_MAX: usize = 2000;
 
 /// What a column holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,11 +64,11 @@ const SPELLINGS: [(Heading, &str); 6] = [
     ),
 ];
 
-fn recognize(cell: &str) -> Option<Heading> {
-    if cell.chars().count() > HEADING_CHARACTERS_MAX {
+fn recognize(field: &str) -> Option<Heading> {
+    if field.chars().count() > HEADING_CHARACTERS_MAX {
         return None;
     }
-    let lower = cell.to_lowercase();
+    let lower = field.to_lowercase();
     let folded: String = lower
         .nfkd()
         .filter(|character| character.is_alphanumeric())
@@ -105,11 +105,11 @@ impl Header<'_> {
 /// Returns the first of the rows that look most like a header.
 pub(super) fn find_header(records: &[Record]) -> Option<Header<'_>> {
     let mut best: Option<Header> = None;
-    let mut cells_left = SEARCHED_CELLS_MAX;
+    let mut fields_left = SEARCHED_FIELDS_MAX;
     for record in records.iter().filter(|record| !record.has_at_sign()) {
-        let cells = record.cells.iter().take(cells_left);
-        cells_left -= cells.len();
-        let headings = cells.filter_map(|(column, cell)| Some((recognize(cell)?, *column)));
+        let fields = record.fields.iter().take(fields_left);
+        fields_left -= fields.len();
+        let headings = fields.filter_map(|(column, field)| Some((recognize(field)?, *column)));
         let header = Header {
             record,
             headings: headings.collect(),

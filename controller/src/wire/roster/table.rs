@@ -19,7 +19,7 @@ const CANVAS_ROWS: [&str; 5] = [
 pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> Result<(), String> {
     let (titles, body): (Vec<&Record>, Vec<&Record>) = records
         .iter()
-        .filter(|record| record.cells != header.record.cells)
+        .filter(|record| record.fields != header.record.fields)
         .partition(|record| record.number < header.record.number);
     let email_column = email_column(&header, &body)?;
     for title in titles {
@@ -29,13 +29,13 @@ pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> R
         .column(Heading::Team)
         .or(header.column(Heading::Group));
     let team_column =
-        team_column.filter(|column| body.iter().any(|record| record.cells.contains_key(column)));
+        team_column.filter(|column| body.iter().any(|record| record.fields.contains_key(column)));
     if team_column.is_some() {
         let note = "people share a server if they have the same value in the column";
-        people.note(note, header.record.number, header.record.cell(team_column));
+        people.note(note, header.record.number, header.record.field(team_column));
     }
     for record in body {
-        let address = record.cell(Some(email_column));
+        let address = record.field(Some(email_column));
         if is_canvas_row(record) {
             people.note(
                 "rows that Canvas adds were skipped",
@@ -49,10 +49,10 @@ pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> R
                 "row {}: {} has no e-mail address in the column {}; add one or remove the row",
                 record.number,
                 quote(&record.line()),
-                quote(header.record.cell(Some(email_column)))
+                quote(header.record.field(Some(email_column)))
             ));
         }
-        let team = record.cell(team_column);
+        let team = record.field(team_column);
         people.add(record.number, address, &name(&header, record), team)?;
         if team_column.is_some() {
             check_width(&header, record)?;
@@ -64,9 +64,9 @@ pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> R
                 );
             }
         }
-        let mut cells = record.cells.values();
+        let mut fields = record.fields.values();
         if let Some(other) =
-            cells.find(|cell| cell.contains('@') && !cell.eq_ignore_ascii_case(address))
+            fields.find(|field| field.contains('@') && !field.eq_ignore_ascii_case(address))
         {
             people.note(
                 "addresses in other columns were ignored",
@@ -83,8 +83,8 @@ fn email_column(header: &Header, body: &[&Record]) -> Result<usize, String> {
     if let Some(column) = header.column(Heading::Email) {
         return Ok(column);
     }
-    let cells = body.iter().flat_map(|record| &record.cells);
-    let addresses = cells.filter(|(_, cell)| cell.contains('@') && email::parse(cell).is_ok());
+    let fields = body.iter().flat_map(|record| &record.fields);
+    let addresses = fields.filter(|(_, field)| field.contains('@') && email::parse(field).is_ok());
     let mut columns: BTreeSet<usize> = addresses.map(|(column, _)| *column).collect();
     let number = header.record.number;
     match (columns.pop_first(), columns.pop_first()) {
@@ -95,20 +95,20 @@ fn email_column(header: &Header, body: &[&Record]) -> Result<usize, String> {
         )),
         (first, second) => Err(format!(
             "row {number}: both {} and {} have addresses; name the right column `Email`",
-            quote(header.record.cell(first)),
-            quote(header.record.cell(second))
+            quote(header.record.field(first)),
+            quote(header.record.field(second))
         )),
     }
 }
 
 /// Sorting a sheet can move people above its header, where they must not pass for a title.
 fn skip_title(title: &Record, email_column: usize, people: &mut People) -> Result<(), String> {
-    let cell = title.cell(Some(email_column));
-    if email::parse(cell).is_ok() {
+    let field = title.field(Some(email_column));
+    if email::parse(field).is_ok() {
         return Err(format!(
             "row {}: {} is above the header; move the row below it, or remove the row",
             title.number,
-            quote(cell)
+            quote(field)
         ));
     }
     if title.has_at_sign() {
@@ -122,19 +122,19 @@ fn skip_title(title: &Record, email_column: usize, people: &mut People) -> Resul
 }
 
 fn is_canvas_row(record: &Record) -> bool {
-    let first = record.cells.values().next();
-    !record.has_at_sign() && first.is_some_and(|cell| CANVAS_ROWS.contains(&cell.as_str()))
+    let first = record.fields.values().next();
+    !record.has_at_sign() && first.is_some_and(|field| CANVAS_ROWS.contains(&field.as_str()))
 }
 
-/// An unquoted comma shifts the cells after it, which would put the person into a wrong team.
+/// An unquoted comma shifts the fields after it, which would put the person into a wrong team.
 fn check_width(header: &Header, record: &Record) -> Result<(), String> {
-    match record.cells.last_key_value() {
-        Some((column, cell)) if Some(column) > header.record.cells.keys().next_back() => {
+    match record.fields.last_key_value() {
+        Some((column, field)) if Some(column) > header.record.fields.keys().next_back() => {
             Err(format!(
                 "row {}: {} is in a column without a heading; name the column, or put quotes \
              around a value that contains the separator",
                 record.number,
-                quote(cell)
+                quote(field)
             ))
         }
         _ => Ok(()),
@@ -147,7 +147,7 @@ fn name(header: &Header, record: &Record) -> String {
     let first = header.column(Heading::FirstName).or(whole);
     let last = header.column(Heading::LastName).or(whole);
     let last = last.filter(|column| Some(*column) != first);
-    format!("{} {}", record.cell(first), record.cell(last))
+    format!("{} {}", record.field(first), record.field(last))
         .trim()
         .to_owned()
 }

@@ -1,3 +1,5 @@
+//! Tests of rosters as spreadsheets, learning platforms and mail programs write them.
+
 use std::io::{Cursor, Write};
 
 use zip::write::{SimpleFileOptions, ZipWriter};
@@ -8,7 +10,7 @@ const CLEAN: &str = "Name,Email,Team\nZoë Šimek,z@x.org,Red\nBo Li,b@x.org,Red
 const PEOPLE: [&str; 2] = ["z@x.org|Zoë Šimek|Red", "b@x.org|Bo Li|Red"];
 
 fn people(file: impl AsRef<[u8]>) -> Vec<String> {
-    let rows = parse(file.as_ref()).unwrap().rows;
+    let rows = parse(file.as_ref()).expect("a roster").rows;
     rows.iter()
         .map(|row| format!("{}|{}|{}", row.email, row.name, row.team))
         .collect()
@@ -16,26 +18,28 @@ fn people(file: impl AsRef<[u8]>) -> Vec<String> {
 
 #[track_caller]
 fn assert_refused(file: impl AsRef<[u8]>, expected: &str) {
-    let message = parse(file.as_ref()).unwrap_err();
+    let message = parse(file.as_ref()).expect_err("a refusal");
     assert!(message.contains(expected), "{message}");
 }
 
 fn workbook(shared_strings: &str, sheets: &[&str]) -> Vec<u8> {
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
     let options = SimpleFileOptions::default();
-    archive.start_file("xl/sharedStrings.xml", options).unwrap();
-    write!(archive, "<sst>{shared_strings}</sst>").unwrap();
+    archive
+        .start_file("xl/sharedStrings.xml", options)
+        .expect("a new entry");
+    write!(archive, "<sst>{shared_strings}</sst>").expect("a write");
     for (index, rows) in sheets.iter().enumerate() {
         archive
             .start_file(format!("xl/worksheets/sheet{index}.xml"), options)
-            .unwrap();
+            .expect("a new entry");
         write!(
             archive,
             "<worksheet><sheetData>{rows}</sheetData></worksheet>"
         )
-        .unwrap();
+        .expect("a write");
     }
-    archive.finish().unwrap().into_inner()
+    archive.finish().expect("an archive").into_inner()
 }
 
 #[test]
@@ -131,7 +135,7 @@ fn whatever_is_left_out_gets_a_note() {
         ("a@b, bo.x.org", "name: `bo.x.org` in row 1"),
         (CLEAN, "column: `Team` in row 1"),
     ] {
-        let notes = parse(file.as_bytes()).unwrap().notes.concat();
+        let notes = parse(file.as_bytes()).expect("a roster").notes.concat();
         assert!(notes.ends_with(expected), "{notes}");
     }
 }
@@ -180,7 +184,7 @@ fn a_damaged_workbook_is_refused_or_gives_the_same_people() {
     let expected = parse(&file);
     for index in 0..file.len() {
         let mut damaged = file.clone();
-        *damaged.get_mut(index).unwrap() ^= 0xff;
+        *damaged.get_mut(index).expect("a byte") ^= 0xff;
         let result = parse(&damaged);
         assert!(result.is_err() || result == expected, "byte {index}");
     }

@@ -1,4 +1,4 @@
-//! Finds the encoding and the separator of a text file, and splits it into cells.
+//! Finds the encoding and the separator of a text file, and splits it into fields.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}
 const NOT_TEXT: &str =
     "the roster is neither text nor an xlsx file without a password; save it as CSV or xlsx";
 
-/// Returns the rows. Without a header, each line is one cell.
+/// Returns the rows. Without a header, each line is one field.
 pub(super) fn records(bytes: &[u8]) -> Result<Vec<Record>, String> {
     let decoded = decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
     let (separators, text) = separators(decoded.trim_start_matches('\u{feff}'));
@@ -20,7 +20,7 @@ pub(super) fn records(bytes: &[u8]) -> Result<Vec<Record>, String> {
     for separator in separators {
         let table = split(text, separator)?;
         if let Some(header) = find_header(&table.records) {
-            candidates.push(((header.rank(), header.record.cells.len()), table));
+            candidates.push(((header.rank(), header.record.fields.len()), table));
         }
     }
     match candidates.into_iter().max_by_key(|(rank, _)| *rank) {
@@ -70,7 +70,7 @@ fn separators(text: &str) -> (Vec<u8>, &str) {
 #[derive(Default)]
 struct Table {
     records: Vec<Record>,
-    /// The message about the first cell that seems to have swallowed the rows below it.
+    /// The message about the first field that seems to have swallowed the rows below it.
     open_quote: Option<String>,
 }
 
@@ -113,7 +113,7 @@ fn lines(text: &str) -> Vec<Record> {
 }
 
 fn record<'a>(number: usize, fields: impl IntoIterator<Item = &'a str>) -> Option<Record> {
-    let cells = fields.into_iter().map(clean).enumerate();
-    let cells: BTreeMap<_, _> = cells.filter(|(_, cell)| !cell.is_empty()).collect();
-    (!cells.is_empty()).then_some(Record { number, cells })
+    let fields = fields.into_iter().map(clean).enumerate();
+    let fields: BTreeMap<_, _> = fields.filter(|(_, field)| !field.is_empty()).collect();
+    (!fields.is_empty()).then_some(Record { number, fields })
 }

@@ -1,4 +1,4 @@
-//! Reads the text of an xlsx file's cells within a fixed budget of memory.
+//! Reads the text of an xlsx file's fields within a fixed budget of memory.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
@@ -113,10 +113,10 @@ impl Workbook<'_> {
                         Some(stated) => stated.parse()?,
                         None => number.saturating_add(1),
                     };
-                    let cells = self.read_row(&mut reader)?;
+                    let fields = self.read_row(&mut reader)?;
                     // One row past the limit is enough for the roster to be refused.
-                    if !cells.is_empty() && records.len() <= super::RECORDS_MAX {
-                        records.push(Record { number, cells });
+                    if !fields.is_empty() && records.len() <= super::RECORDS_MAX {
+                        records.push(Record { number, fields });
                     }
                 }
                 Event::End(end) if end.local_name().as_ref() == b"sheetData" => return Ok(records),
@@ -127,29 +127,29 @@ impl Workbook<'_> {
     }
 
     fn read_row(&mut self, reader: &mut Reader<&[u8]>) -> Result<BTreeMap<usize, String>> {
-        let mut cells = BTreeMap::new();
+        let mut fields = BTreeMap::new();
         let mut column = 0;
         loop {
             match reader.read_event()? {
-                Event::Start(cell) if is_named(&cell, "c") => {
-                    if let Some(reference) = attribute(&cell, "r")? {
+                Event::Start(field) if is_named(&field, "c") => {
+                    if let Some(reference) = attribute(&field, "r")? {
                         column = column_index(&reference)?;
                     }
-                    let mut value = read_value(reader, &cell)?;
-                    if !value.is_empty() && attribute(&cell, "t")?.as_deref() == Some("s") {
+                    let mut value = read_value(reader, &field)?;
+                    if !value.is_empty() && attribute(&field, "t")?.as_deref() == Some("s") {
                         let shared = self.shared_strings.get(value.parse::<usize>()?);
-                        value = shared.context("a cell's text is missing")?.clone();
+                        value = shared.context("a field's text is missing")?.clone();
                         self.spend(value.len())?;
                     }
                     if !value.is_empty() {
                         ensure!(
-                            cells.insert(column, value).is_none(),
-                            "a cell has two values"
+                            fields.insert(column, value).is_none(),
+                            "a field has two values"
                         );
                     }
                     column += 1;
                 }
-                Event::End(end) if end.local_name().as_ref() == b"row" => return Ok(cells),
+                Event::End(end) if end.local_name().as_ref() == b"row" => return Ok(fields),
                 Event::Eof => bail!("a row is cut off"),
                 _ => {}
             }
@@ -177,14 +177,14 @@ fn column_index(reference: &str) -> Result<usize> {
     let letters = reference.bytes().take_while(u8::is_ascii_uppercase);
     ensure!(
         (1..=3).contains(&letters.clone().count()),
-        "`{reference}` is not a cell"
+        "`{reference}` is not a field"
     );
     Ok(letters.fold(0, |column, letter| {
         column * 26 + usize::from(letter - b'A') + 1
     }) - 1)
 }
 
-/// Returns the text of a cell or a shared string, without its formula and pronunciation.
+/// Returns the text of a field or a shared string, without its formula and pronunciation.
 fn read_value(reader: &mut Reader<&[u8]>, parent: &BytesStart) -> Result<String> {
     let mut value = String::new();
     let mut is_in_value = false;
@@ -206,7 +206,7 @@ fn read_value(reader: &mut Reader<&[u8]>, parent: &BytesStart) -> Result<String>
                 return Ok(clean(&value.replace("_x000D_", " ")));
             }
             Event::End(_) => is_in_value = false,
-            Event::Eof => bail!("a cell is cut off"),
+            Event::Eof => bail!("a field is cut off"),
             _ => {}
         }
     }

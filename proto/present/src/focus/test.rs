@@ -1,3 +1,5 @@
+//! Tests that the rows of the export add up to the invoices.
+
 use nube_proto::v1::InvoiceLine;
 
 use super::*;

@@ -84,7 +84,7 @@ async fn apply(
     Ok(())
 }
 
-/// Whoever has a link can take that person's place, so the file is private.
+/// Anyone who has a link can take that person's place, so the file is private.
 pub fn save_links(children: &[Child], path: &Path) -> Result<()> {
     let rows = links(children);
     let count = rows.len().saturating_sub(1);

@@ -83,9 +83,18 @@ mod test {
             ..Child::default()
         });
         for name in ["équipe", "os-b", "uni.os-b"] {
-            assert_eq!(find(&children, name).unwrap().project_name, "uni.os-b");
+            assert_eq!(
+                find(&children, name).expect("a child").project_name,
+                "uni.os-b"
+            );
         }
-        assert_eq!(find(&children, "").unwrap_err().exit(), Exit::NotFound);
-        assert_eq!(find(&children, "os-a").unwrap_err().exit(), Exit::Usage);
+        assert_eq!(
+            find(&children, "").expect_err("a refusal").exit(),
+            Exit::NotFound
+        );
+        assert_eq!(
+            find(&children, "os-a").expect_err("a refusal").exit(),
+            Exit::Usage
+        );
     }
 }

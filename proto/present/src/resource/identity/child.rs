@@ -235,7 +235,7 @@ impl View for Class {
     }
 }
 
-/// Puts a header above the rows, and keeps a spreadsheet from running any cell as a formula.
+/// Puts a header above the rows, and keeps a spreadsheet from running any field as a formula.
 fn sheet<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
@@ -307,7 +307,7 @@ mod test {
 
     #[test]
     fn an_end_is_a_future_date_time_or_duration() {
-        let now_ms = parse_effective("2027-01-03T12:00Z").unwrap();
+        let now_ms = parse_effective("2027-01-03T12:00Z").expect("a time");
         for (text, expected) in [
             ("2027-01-03", "2027-01-03 23:59:59Z"),
             ("2027-07-31 18:00", "2027-07-31 18:00:00Z"),
