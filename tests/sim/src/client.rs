@@ -2,6 +2,7 @@
 //! same request id on other controllers until it gets an answer.
 
 pub mod billing;
+mod children;
 pub mod groups;
 pub mod networks;
 pub mod ops;

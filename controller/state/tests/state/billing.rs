@@ -6,6 +6,7 @@
 pub mod archives;
 mod budgets;
 mod catalog;
+mod children;
 mod clock;
 mod closure;
 mod collection;

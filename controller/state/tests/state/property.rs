@@ -237,11 +237,13 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 19] = [
+const CONSEQUENCES: [&str; 21] = [
     "backup.damaged",
     "backup.repaired",
     "backup.suspect",
     "budget.threshold",
+    "child.end",
+    "child.limit",
     "credit.exhausted",
     "image.withdrawn",
     "instance.expire",
@@ -281,6 +283,8 @@ fn is_internal(command: &Command) -> bool {
             | Command::ReportTargetHealth(_)
             | Command::ReportKeys(_)
             | Command::EnforceBudget(_)
+            | Command::AdvanceChild(_)
+            | Command::ReviewHold(_)
             | Command::SealMonth(_)
             | Command::IssueInvoices(_)
             | Command::ArchiveRows(_)

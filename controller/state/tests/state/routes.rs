@@ -33,7 +33,7 @@ fn launch(ids: &[u64], public_address: Option<bool>) -> Command {
 
 impl TestCluster {
     /// The command must change nothing, and its refusal must have this text.
-    fn refuses(&mut self, command: Command, text: &str) {
+    pub fn refuses(&mut self, command: Command, text: &str) {
         let before = codec::state_hash(&self.state);
         let Outcome::Refused(refusal) = self.apply(None, command.clone()) else {
             panic!("{command:?} took effect");

@@ -11,7 +11,7 @@ use crate::cluster::{CONTROLLERS, Cluster, keep, rows, text};
 use crate::python::Python;
 use crate::year::{DEPARTED, DOMESTIC, MONTHS, POLISH, TENANTS, Year};
 
-const CHECKER: &str = "docs/examples/check_invoice.py";
+pub const CHECKER: &str = "docs/examples/check_invoice.py";
 const TOKEN: &str = "tenant.token";
 
 pub fn list(cluster: &Cluster) -> Result<Vec<Value>> {

@@ -174,3 +174,36 @@ fn the_focus_validator_accepts_every_month() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "suite billing"]
+fn a_parents_invoice_follows_from_its_own_and_its_childrens_usage() -> Result<()> {
+    let python = Python::find("ubl", "tests/billing/tools")?;
+    let month = UtcMonth(current_month()?.0 - 2);
+    let year = Year::with_children(month)?;
+    let cluster = Cluster::restore(&year, |file| year.save(file))?;
+    let invoiced = documents::list(&cluster)?;
+    let invoice = invoiced
+        .iter()
+        .find(|invoice| invoice["project_name"] == year::POLISH.name);
+    let invoice = invoice.context("the parent has no invoice")?;
+    let lines = cluster::rows(invoice, "lines")?.iter();
+    let children = lines.filter(|line| line["kind"] == "INVOICE_LINE_KIND_CHILD");
+    let names = Vec::from_iter(children.map(|line| text(&line["description"])));
+    assert_eq!(names, ["limited", "departed", "steady"]);
+    documents::ubl_is_valid(&cluster, std::slice::from_ref(invoice), &python)?;
+    assert_eq!(cluster.json(&["bill", "verify"])?["exact"], true);
+
+    let file = cluster.download(&cluster.operator(), text(&invoice["number"]), "usage")?;
+    let files = std::slice::from_ref(&file);
+    python.run(documents::CHECKER, files)?.ok()?;
+    let mut export: serde_json::Value = serde_json::from_slice(&fs::read(&file)?)?;
+    ensure!(number(&export["children"][0]["waived_nanos"])? > 0);
+    export["children"][2]["traffic"] = serde_json::json!([]);
+    fs::write(&file, export.to_string())?;
+    ensure!(
+        python.run(documents::CHECKER, files)?.ok().is_err(),
+        "the checker misses lost rows"
+    );
+    Ok(())
+}

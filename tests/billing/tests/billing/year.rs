@@ -1,6 +1,7 @@
 //! The simulation: a state machine with a clock, and the leader's billing loops. `script` decides
 //! what happens, `guests` plays tenants and agents, and `setup` has the parties and prices.
 
+mod class;
 mod guests;
 mod script;
 mod setup;

@@ -34,7 +34,9 @@ BackupService: AcknowledgeBackup m, ListBackupSchedules v, SetBackupSchedule m, 
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
 BillingService: CheckStorage o, VerifyBill v
 BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
-BudgetService: ListPayments v, RemovePayment a, SetCharge a, SetSuspended a
+BudgetService: ListPayments v, RemovePayment a, SetCharge a, SetSleepAtLimit p, SetSuspended a
+ChildService: AllowChildren a, ApplyClass p, ControlChild p, CreateChild p, ListChildren p
+ChildService: PlanClass p, UpdateChild p
 ClusterBackupService: DeleteClusterBackupSchedule a, GetClusterBackupSchedule o
 ClusterBackupService: SetClusterBackupSchedule a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a

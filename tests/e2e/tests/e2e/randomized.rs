@@ -5,6 +5,7 @@
 
 mod aws;
 mod check;
+mod classes;
 mod disks;
 mod flows;
 mod guests;
@@ -110,7 +111,8 @@ const RARE: [(&str, Action); 26] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 18] = [
+const ONCE: [Once; 19] = [
+    ("teach", classes::teach),
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
     ("reset_password", people::reset_password),
@@ -281,6 +283,18 @@ fn restored_disks_match_the_model() -> Result<()> {
             ensure!(played.is_some(), "step {step} does not apply");
         }
         restores::fail_over(world)?;
+        check::everything(world)?;
+        check::nothing_is_left(world)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_class_leaves_its_parent_as_the_model_has_it() -> Result<()> {
+    let history = |world: &mut World| {
+        guests::launch(world)?;
+        classes::teach(world)?;
         check::everything(world)?;
         check::nothing_is_left(world)
     };

@@ -4,14 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_billing::invoice::{Document, is_billable};
+use nube_billing::statement::{Charge, Item};
 use nube_billing::{Transition, UsageInterval, UtcMonth};
 use nube_controller::archive::blob_of;
 use nube_state::billing::archive::Contents;
 use nube_state::billing::budget::{self, Action};
 use nube_state::billing::ledger::Ledger;
-use nube_state::billing::{account, books};
+use nube_state::billing::{account, books, invoice};
 use nube_state::command::PowerAction;
 use nube_state::compute::instance_type;
+use nube_state::identity::child;
 use nube_state::{Blob, Command, DesiredState, Outcome, Refusal, State, codec};
 use nube_types::ProjectId;
 
@@ -170,6 +172,9 @@ impl Books {
                 "a one-off charge was set"
             }
             (Command::SuspendProject(_, Some(_)), Outcome::Done) => "a project was suspended",
+            (Command::ReviewHold(_), Outcome::Done) => "a hold at a limit was reviewed",
+            (Command::AdvanceChild(_), Outcome::Done) => "a child came closer to its end",
+            (Command::CloseProject(_), Outcome::Made(_)) => "a project was closed",
             (Command::SealMonth(_), Outcome::Done) => "a month was sealed",
             (Command::IssueInvoices(_), _) if self.issued.len() > issued_before => {
                 "an invoice was issued"
@@ -202,21 +207,42 @@ impl Books {
         });
         let used = intervals.iter().map(|interval| interval.project);
         let invoiced = self.issued.iter().map(|document| document.project);
-        for project in used.chain(invoiced).collect::<BTreeSet<_>>() {
-            let rows = files.iter().filter_map(|file| file.usage.get(&project));
-            let archived: Vec<_> = rows.collect();
-            self.check_invoices(Ledger {
+        let projects = BTreeSet::from_iter(used.chain(invoiced));
+        let items = |project, month| {
+            let archived = Vec::from_iter(files.iter().filter_map(|file| file.usage.get(&project)));
+            Ledger {
                 state,
                 project,
                 archived: &archived,
+            }
+            .items(month)
+        };
+        for payer in BTreeSet::from_iter(projects.iter().map(|id| child::payer(state, *id))) {
+            self.check_invoices(state, payer, |month| {
+                let children = projects
+                    .iter()
+                    .filter(|id| child::parent_of(state, **id) == Some(payer));
+                let lines =
+                    children.filter_map(|id| invoice::child_line(state, *id, &items(*id, month)));
+                items(payer, month).into_iter().chain(lines).collect()
             });
+        }
+        for document in &self.issued {
+            hold(
+                "D8",
+                child::parent_of(state, document.project).is_none(),
+                || format!("{} is for a child", document.number),
+            );
         }
     }
 
     /// Invoices equal their month's usage, and a billable month has exactly one original (D8).
-    fn check_invoices(&self, ledger: Ledger<'_>) {
-        let state = ledger.state;
-        let project = ledger.project;
+    fn check_invoices(
+        &self,
+        state: &State,
+        project: ProjectId,
+        usage: impl Fn(UtcMonth) -> Vec<Item>,
+    ) {
         let own = self
             .issued
             .iter()
@@ -225,8 +251,9 @@ impl Books {
         for document in own.filter(|document| !document.is_credit_note()) {
             let number = document.number;
             let month = document.month;
-            let billed = document.usage();
-            let used = ledger.items(month);
+            let mut billed = document.items();
+            billed.retain(|item| !matches!(item.charge, Charge::OneOff(_)));
+            let used = usage(month);
             hold("D8", billed == used, || {
                 format!("{number} has {billed:?}, but the ledger has {used:?}")
             });
@@ -239,7 +266,7 @@ impl Books {
         let sealed = books::current(state).sealed;
         if let Some(month) = sealed.filter(|month| *month < books::first_uninvoiced(state, project))
         {
-            let is_owed = is_billable(&ledger.items(month), &state.prices.currency)
+            let is_owed = is_billable(&usage(month), &state.prices.currency)
                 || self.charged.contains(&(project, month));
             hold("D8", is_owed == months.contains(&month), || {
                 format!("{project} owes for {month}: {is_owed}; it is invoiced for {months:?}")

@@ -64,7 +64,7 @@ fn unblock(state: &State, project: ProjectId) -> Option<Command> {
     })
 }
 
-fn cents(random: &mut StdRng, most: i64) -> Nanos {
+pub(super) fn cents(random: &mut StdRng, most: i64) -> Nanos {
     Nanos(random.random_range(1..=most) * CENT)
 }
 

@@ -400,8 +400,9 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
     let known = &mut client.known;
     known.names += 1;
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
-    let project = known.projects[random.random_range(0..known.projects.len())];
+    let own_project = known.projects[random.random_range(0..known.projects.len())];
     let state = check.reference.state();
+    let project = super::children::member(random, state, own_project);
     if nube_state::storage::image::of_project(state, project)
         .next()
         .is_none()
@@ -409,7 +410,8 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
     }
-    let parts: [(bool, &str, Draw); 7] = [
+    let parts: [(bool, &str, Draw); 8] = [
+        (scenario.bills, "c", super::children::draw),
         (scenario.restores, "r", restores::draw),
         (scenario.bills, "b", billing::draw),
         (scenario.edits, "e", settings::draw),
@@ -427,12 +429,17 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         0..=2 => Op::CreateProject {
             name: fresh("p", known),
         },
-        3 if known.projects.len() > 1 => Op::DeleteProject { project },
+        // The model of these three knows nothing of children.
+        3 if known.projects.len() > 1 => Op::DeleteProject {
+            project: own_project,
+        },
         4..=9 => Op::SetQuota {
-            project,
+            project: own_project,
             instances: random.random_range(1..40),
         },
-        10..=17 => Op::GetQuota { project },
+        10..=17 => Op::GetQuota {
+            project: own_project,
+        },
         18..=19 => Op::RevokeCertificates {
             with_certificate: random.random_bool(0.7),
         },

@@ -20,7 +20,7 @@ const AWAKE: Subject = Subject::Instance(VM);
 const ASLEEP: Subject = Subject::Asleep(VM);
 const MEMORY: Subject = Subject::Memory(VM);
 
-fn upgrade_agent(cluster: &mut TestCluster, node: NodeId) {
+pub(super) fn upgrade_agent(cluster: &mut TestCluster, node: NodeId) {
     let add = |node: &mut Node| node.facts.drivers.push(DRIVER.to_owned());
     cluster.state.nodes.update(&node, add);
 }

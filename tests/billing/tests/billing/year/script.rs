@@ -135,7 +135,7 @@ impl Year {
         self.power(id, PowerAction::Delete)
     }
 
-    fn delete_project(&mut self, project: ProjectId) -> Result<()> {
+    pub(super) fn delete_project(&mut self, project: ProjectId) -> Result<()> {
         for id in self.guests_where(|guest| guest.project == project) {
             self.power(id, PowerAction::Delete)?;
         }

@@ -37,6 +37,9 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"project": "again", "isolation_min": "ISOLATION_CLASS_HARDWARE"}"#,
     ),
     ("ProjectService/DeleteProject", r#"{"project": "again"}"#),
+    ("ChildService/AllowChildren", r#"{"children_max": 1}"#),
+    ("ChildService/CreateChild", r#"{"name": "job"}"#),
+    ("ChildService/UpdateChild", r#"{"child": "job"}"#),
     (
         "ProjectService/OnboardProject",
         r#"{"name": "shop", "user": "carol"}"#,
@@ -502,8 +505,11 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 /// These have a `request_id` field, but no outcome is stored under it.
-const NOT_STORED: [&str; 4] = [
+const NOT_STORED: [&str; 6] = [
     "AccessKeyService/EndSession",
+    "ChildService/ApplyClass",
+    // It stores one only for a child with instances.
+    "ChildService/ControlChild",
     "InstanceService/PreviewLaunch",
     "InstanceService/PreviewResize",
     "LoginService/ChangeLoginSettings",

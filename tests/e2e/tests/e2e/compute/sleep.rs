@@ -2,6 +2,7 @@
 //! continue.
 
 mod faults;
+mod limit;
 mod operations;
 mod policy;
 mod traffic;
