@@ -9,6 +9,7 @@ const DEBOUNCE_MS = 150;
 const REFRESH_GAP_MS = 1_000;
 /** A form has at most 512 KiB, and encoding triples a text. */
 const FILE_KIB_MAX = 128;
+const ATTACHMENT_KIB_MAX = 1024;
 
 /** @param {string} id */
 const byId = (id) => document.getElementById(id);
@@ -381,11 +382,14 @@ function upload(from, file) {
 }
 
 /** @param {HTMLInputElement} input */
-async function loadPicture(input) {
-  const start = await input.files?.[0]?.slice(0, FILE_KIB_MAX * 1024).arrayBuffer();
-  const bytes = [...new Uint8Array(start ?? new ArrayBuffer(0))];
-  const digits = bytes.map((it) => it.toString(16).padStart(2, "0"));
+async function attach(input) {
+  const file = input.files?.[0] ?? new Blob();
+  const kibMax = input.matches("[data-picture]") ? FILE_KIB_MAX : ATTACHMENT_KIB_MAX;
+  input.setCustomValidity(file.size > kibMax * 1024 ? "This file is too large." : "");
+  const bytes = input.reportValidity() ? [...new Uint8Array(await file.arrayBuffer())] : [];
+  const digits = bytes.map((byte) => byte.toString(16).padStart(2, "0"));
   input.nextElementSibling?.setAttribute("value", digits.join(""));
+  form?.dispatchEvent(new Event("input"));
 }
 
 /** @param {SubmitEvent} event */
@@ -462,10 +466,11 @@ document.addEventListener("click", ({ target }) => {
   if (target instanceof Element && target.matches(".copy")) copy(target);
 });
 document.addEventListener("change", ({ target }) => {
-  if (target instanceof HTMLInputElement && target.matches("[data-picture]")) loadPicture(target);
-  if (target instanceof HTMLInputElement && target.id === "select-all") selectAll(target.checked);
+  if (!(target instanceof HTMLInputElement)) return;
+  if (target.matches("[data-picture], [data-attachment]")) attach(target);
+  if (target.id === "select-all") selectAll(target.checked);
   const field = fileFieldAt(target);
-  if (!field || !(target instanceof HTMLInputElement) || !target.files?.[0]) return;
+  if (!field || !target.files?.[0]) return;
   load(field, target.files[0]);
   target.value = "";
 });

@@ -18,6 +18,7 @@ use crate::route::Route;
 pub fn routes() -> Vec<Route> {
     let modules = [
         identity::access_key::routes,
+        identity::class::routes,
         identity::own_login::routes,
         identity::leaving::routes,
         billing::payment::routes,

@@ -31,6 +31,7 @@ pub struct Route {
     path: &'static str,
     methods: MethodFilter,
     handler: Handler,
+    takes_attachment: bool,
     /// The page's place in the menu.
     pub tab: Option<Tab>,
     /// Kinds of resources, and the path of a link to one. `{id}` stands for its id.
@@ -57,6 +58,7 @@ impl Route {
             path,
             methods,
             handler,
+            takes_attachment: false,
             tab: None,
             places: Vec::new(),
         }
@@ -150,6 +152,7 @@ impl Route {
             label,
             path: self.path,
             role: None,
+            is_offered: |_| true,
         });
         self
     }
@@ -160,6 +163,22 @@ impl Route {
             tab.role = Some(role);
         }
         self
+    }
+
+    /// Shows the page's tab only where the condition holds.
+    pub fn offered_if(mut self, condition: fn(&Visit) -> bool) -> Self {
+        if let Some(tab) = &mut self.tab {
+            tab.is_offered = condition;
+        }
+        self
+    }
+
+    /// Gives the route's form room for the file of a [`view::Control::Attachment`].
+    pub fn with_attachment(self) -> Self {
+        Self {
+            takes_attachment: true,
+            ..self
+        }
     }
 
     /// Links to resources of this kind lead here.
@@ -178,7 +197,9 @@ impl Route {
     /// Registers the route twice: at its path, and at the same path below `/p/PROJECT`.
     pub fn add_to(self, router: Router<Arc<Access>>) -> Router<Arc<Access>> {
         let handler = self.handler;
-        let serve = move |State(access), request| serve(access, request, Arc::clone(&handler));
+        let serve = move |State(access), request| {
+            serve(access, request, Arc::clone(&handler), self.takes_attachment)
+        };
         let served = on(self.methods, serve);
         let in_project = format!("/p/{{in_project}}{}", self.path.trim_end_matches('/'));
         router
@@ -202,13 +223,20 @@ fn attachment(file: Download) -> Response {
 
 /// Reads the request's fields, authenticates it and runs its handler. Without a valid session,
 /// the response asks for a login.
-async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Response {
+async fn serve(
+    access: Arc<Access>,
+    request: Request,
+    handler: Handler,
+    takes_attachment: bool,
+) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let values = match parts.method {
-        Method::POST => match Values::read(std::mem::take(&mut body)).await {
-            Ok(values) => values,
-            Err(refusal) => return *refusal,
-        },
+        Method::POST => {
+            match Values::read_form(std::mem::take(&mut body), takes_attachment).await {
+                Ok(values) => values,
+                Err(refusal) => return *refusal,
+            }
+        }
         _ => Values::parse(parts.uri.query().unwrap_or_default().as_bytes()),
     };
     let pending = login::PendingRequest::from_request(&parts, &values);

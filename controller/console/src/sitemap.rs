@@ -13,6 +13,7 @@ use crate::visit::{Role, Visit};
 pub enum Menu {
     Overview,
     Servers,
+    Classes,
     Backups,
     Volumes,
     Images,
@@ -37,6 +38,7 @@ impl Menu {
         match self {
             Self::Overview => ("Overview", icon!("layout-dashboard")),
             Self::Servers => ("Servers", icon!("server")),
+            Self::Classes => ("Classes", icon!("graduation-cap")),
             Self::Backups => ("Backups", icon!("archive-restore")),
             Self::Volumes => ("Volumes", icon!("hard-drive")),
             Self::Images => ("Images", icon!("disc-3")),
@@ -64,6 +66,8 @@ pub struct Tab {
     pub label: &'static str,
     pub path: &'static str,
     pub role: Option<Role>,
+    /// Whether the page applies to the project of a visit.
+    pub is_offered: fn(&Visit) -> bool,
 }
 
 static TABS: LazyLock<Vec<Tab>> = LazyLock::new(|| {
@@ -82,7 +86,7 @@ static PLACES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
 pub fn tabs(visit: &Visit) -> impl Iterator<Item = &'static Tab> {
     TABS.iter().filter(|tab| {
         let is_shown = !tab.menu.is_for_operators() || visit.has(Role::Operator);
-        is_shown && tab.role.is_none_or(|role| visit.has(role))
+        is_shown && (tab.is_offered)(visit) && tab.role.is_none_or(|role| visit.has(role))
     })
 }
 

@@ -12,6 +12,8 @@ use crate::view::plain;
 
 /// Percent-encoding triples the largest user-data.
 const BODY_BYTES_MAX: usize = 512 << 10;
+/// An attached file has up to 1 MiB, and is sent in hexadecimal.
+const ATTACHMENT_DIGITS_MAX: usize = 2 << 20;
 const FIELDS_MAX: usize = 1_000;
 const BODY_WAIT: Duration = Duration::from_secs(30);
 
@@ -29,10 +31,19 @@ impl Values {
 
     /// Reads a submitted form. The error is the page that refuses a form that is too large or slow.
     pub async fn read(body: Body) -> Result<Self, Box<Response>> {
-        let reading = tokio::time::timeout(BODY_WAIT, axum::body::to_bytes(body, BODY_BYTES_MAX));
+        Self::read_form(body, false).await
+    }
+
+    /// Like [`Self::read`], with optional room for an attached file.
+    pub async fn read_form(body: Body, takes_attachment: bool) -> Result<Self, Box<Response>> {
+        let bytes_max = match takes_attachment {
+            true => BODY_BYTES_MAX + ATTACHMENT_DIGITS_MAX,
+            false => BODY_BYTES_MAX,
+        };
+        let reading = tokio::time::timeout(BODY_WAIT, axum::body::to_bytes(body, bytes_max));
         let read = reading.await.ok().and_then(Result::ok);
         let values = read.map(|bytes| Self::parse(&bytes));
-        values.filter(|values| values.0.len() <= FIELDS_MAX).ok_or_else(|| {
+        values.filter(Self::is_within_limits).ok_or_else(|| {
             let text = format!(
                 "A form has at most {} KiB and {FIELDS_MAX} fields, and must arrive within {} s. \
                  Nothing was changed. Go back and shorten it.",
@@ -45,6 +56,15 @@ impl Values {
                 &text,
             ))
         })
+    }
+
+    /// Only hexadecimal values may use an attachment's room, because escaping enlarges other text.
+    fn is_within_limits(&self) -> bool {
+        let texts = self
+            .pairs()
+            .flat_map(|(name, value)| [name, value])
+            .filter(|text| !text.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        self.0.len() <= FIELDS_MAX && texts.map(str::len).sum::<usize>() <= BODY_BYTES_MAX
     }
 
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {

@@ -132,6 +132,8 @@ impl Context {
             let words = name
                 .trim_end_matches("_nanos")
                 .trim_end_matches("_mib")
+                .trim_end_matches("_ms")
+                .trim_end_matches("_seconds")
                 .replace('_', " ");
             Error::invalid(name, format!("{words} `{quoted}`: {rule}"))
         })
@@ -206,6 +208,11 @@ impl Context {
             .pairs()
             .filter(|(key, _)| ![name, "page", "skip"].contains(key));
         with_query(&self.path, kept.chain([(name, value)]))
+    }
+
+    /// Returns whether the project has a parent, which pays for it and sets its limits.
+    pub fn is_in_child(&self) -> bool {
+        !self.who.parent_name.is_empty()
     }
 
     pub fn has(&self, role: Role) -> bool {

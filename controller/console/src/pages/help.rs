@@ -56,12 +56,18 @@ const TASKS: [(&str, &str, &str); 9] = [
     ),
 ];
 
+/// A child project leaves these tasks to its parent.
+const PARENT_TASKS: [&str; 2] = ["Get an invoice", "Close the account"];
+
 pub fn routes() -> Vec<Route> {
     vec![Route::page("/help", show).menu(Menu::Help, 10, "Help")]
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let rows = TASKS.map(|(task, path, steps)| vec![Value::link(task, path), steps.into()]);
+    let rows = TASKS
+        .into_iter()
+        .filter(|(task, ..)| !visit.is_in_child() || !PARENT_TASKS.contains(task))
+        .map(|(task, path, steps)| vec![Value::link(task, path), steps.into()]);
     let site = visit.who.site.clone().unwrap_or_default();
     let contact = match site.support.as_str() {
         "" => Part::text("Ask the person who runs this cloud."),

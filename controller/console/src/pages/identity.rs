@@ -1,6 +1,7 @@
 //! The pages for projects, principals, people and their keys.
 
 pub(crate) mod access_key;
+pub(crate) mod class;
 pub mod leaving;
 pub(crate) mod own_login;
 pub(crate) mod project;

@@ -7,6 +7,7 @@ use nube_client::event::newest;
 use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
 use super::billing::{budget, customer, party};
+use super::identity::class::child;
 use super::identity::project;
 use super::site::site;
 use super::storage::image;
@@ -47,14 +48,15 @@ async fn show(visit: Visit) -> Result<Page> {
         page.cards.splice(..0, problems(&visit).await?);
     }
     let used = project.used.unwrap_or_default();
-    let page = match used.instances {
+    let mut page = match used.instances {
         0 => page
             .card(first_steps(&visit, used))
-            .card(budget::spending(&budget)),
+            .card(budget::spending(&visit, &budget)),
         _ => page
             .card(instances(&visit).await?)
-            .card(budget::spending(&budget)),
+            .card(budget::spending(&visit, &budget)),
     };
+    page.cards.extend(child::limits_card(&project));
     let activity = Card::new("Recent activity")
         .button(Button::new("All events", "/audit"))
         .with(

@@ -24,6 +24,8 @@ pub enum Control {
     Password,
     /// A small file, which the script submits in hexadecimal.
     Picture,
+    /// Like a picture, for any file of up to 1 MiB. It is kept when the form is shown again.
+    Attachment,
     /// A large file, which the script sends to the form's path followed by `/file`.
     Upload,
 }

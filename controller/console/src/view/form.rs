@@ -55,6 +55,7 @@ impl Command {
             .name
             .trim_end_matches("_mib")
             .trim_end_matches("_nanos")
+            .trim_end_matches("_ms")
             .to_uppercase();
         let is_needed = field.is_required || field.is_needed_by_command;
         let values = match given.is_empty() && is_needed {

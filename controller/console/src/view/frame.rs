@@ -3,6 +3,7 @@
 use askama::Template;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use nube_proto::v1::AccessRole;
 
 use super::{Button, Control, Page, Part};
 use crate::guard::{SCREEN_POLICY, TERMINAL_POLICY};
@@ -79,6 +80,15 @@ impl Frame<'_> {
 
     fn account_icon(&self) -> &'static str {
         crate::assets::icon!("circle-user")
+    }
+
+    /// Returns the way back from a child project, for a person who administers its parent.
+    fn parent_classes(&self) -> Option<String> {
+        let who = &self.visit.who;
+        let mut roles = who.person.iter().flat_map(|person| &person.roles);
+        roles
+            .any(|role| role.project_name == who.parent_name && role.role() == AccessRole::Admin)
+            .then(|| base_of(&who.parent_name) + "/classes")
     }
 
     fn has_filter(&self) -> bool {

@@ -66,6 +66,9 @@ async fn show(visit: Visit) -> Result<Page> {
     ];
     let mut summary = Card::untitled().with(Part::filter(&visit, filter));
     summary = summary.with(totals(&report));
+    if month.is_none() {
+        summary.parts.extend(children_spending(&visit).await?);
+    }
     if report.total_nanos != 0 {
         let from = &report.from_day;
         let to = &report.to_day;
@@ -82,6 +85,16 @@ async fn show(visit: Visit) -> Result<Page> {
         .card(lines(&visit, &bill))
         .command(command)
         .every(30))
+}
+
+/// The bill has only the project's own usage, but its invoice also has that of its children.
+async fn children_spending(visit: &Visit) -> Result<Option<Part>> {
+    let budget = super::budget::get(visit).await?;
+    let spent = cost(budget.children_spent_nanos, &budget.currency);
+    let text = format!(
+        "Classes and child projects have spent another {spent} this month. The invoice has a line for each project."
+    );
+    Ok((budget.children_spent_nanos != 0).then(|| Part::note(Tone::Busy, text)))
 }
 
 fn is_by_line(visit: &Visit) -> bool {

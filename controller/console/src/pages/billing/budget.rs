@@ -6,16 +6,18 @@ use nube_present::budget::{
     threshold,
 };
 use nube_present::text::{capitalized, money};
-use nube_proto::v1::Runway;
 use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest};
+use nube_proto::v1::{Runway, SetSleepAtLimitRequest};
 
 use super::bill::cost;
 use crate::action::Done;
+use crate::pages::identity::class::child;
+use crate::pages::identity::project;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::view::for_browser;
 use crate::view::{
-    Button, Card, Command, Control, Field, Form, Meter, Page, Part, Tile, Tone, Value,
+    Button, Card, Choice, Command, Control, Field, Form, Meter, Page, Part, Tile, Tone, Value,
 };
 use crate::visit::{Role, Visit};
 
@@ -29,6 +31,7 @@ pub fn routes() -> Vec<Route> {
         Route::page(PATH, show).menu(Menu::Billing, 30, "Budget"),
         Route::action("/bill/budget/set", set_form, set),
         Route::action("/bill/budget/delete", delete_form, delete),
+        Route::action("/bill/budget/at-limit", at_limit_form, set_at_limit),
     ]
 }
 
@@ -37,7 +40,7 @@ pub async fn get(visit: &Visit) -> Result<Budget> {
 }
 
 /// Returns the card with the month's spending, below the spending limit that is in force, if any.
-pub fn spending(budget: &Budget) -> Card {
+pub fn spending(visit: &Visit, budget: &Budget) -> Card {
     let tile = |label, nanos, detail| {
         Tile::new(
             label,
@@ -51,9 +54,11 @@ pub fn spending(budget: &Budget) -> Card {
                 "" => format!("A spending limit is reached: {effect}."),
                 why => format!("The operator has suspended this project: {why}"),
             };
-            Card::new("Spending")
-                .button(Button::new("How to pay", "/bill/payment"))
-                .note(Tone::Bad, text)
+            let card = Card::new("Spending").note(Tone::Bad, text);
+            match visit.is_in_child() {
+                true => card,
+                false => card.button(Button::new("How to pay", "/bill/payment")),
+            }
         }
     };
     // The cost is rounded to the four decimals of hourly prices, because storage adds many more.
@@ -125,10 +130,13 @@ fn set_button(visit: &Visit, label: &str) -> Button {
 async fn show(visit: Visit) -> Result<Page> {
     let budget = get(&visit).await?;
     let delete = visit.button(Role::Admin, "Remove budget", "/bill/budget/delete");
+    let project = project::get(&visit, String::new()).await?;
+    let limits = child::limits_card(&project).unwrap_or_else(|| at_limit_card(&visit, &budget));
     let page = Page::new("Budget")
         .button(delete.disabled_if(budget.monthly_nanos == 0, "There is no budget"))
-        .card(spending(&budget))
+        .card(spending(&visit, &budget))
         .card(card(&visit, &budget))
+        .card(limits)
         .command(Command::new("budget show"))
         .watch(&["event"])
         .every(30);
@@ -236,6 +244,48 @@ async fn set(visit: Visit) -> Result<Done> {
     let doubt = doubt.unwrap_or_default();
     let notice = format!("The budget is {amount} {currency} per month.{doubt}");
     Ok(Done::go(PATH, notice))
+}
+
+fn at_limit_choice(sleeps: bool) -> Choice {
+    match sleeps {
+        true => Choice::new("sleep", "Servers sleep")
+            .detail("They keep their memory, and continue when the limit is lifted."),
+        false => {
+            Choice::new("stop", "Servers stop").detail("They shut down, and keep their disks.")
+        }
+    }
+}
+
+fn at_limit_card(visit: &Visit, budget: &Budget) -> Card {
+    let current = at_limit_choice(budget.sleep_at_limit);
+    Card::new("At a hard limit")
+        .button(visit.button(Role::Admin, "Change", "/bill/budget/at-limit"))
+        .with(Part::text(format!("{}. {}", current.label, current.detail)))
+}
+
+async fn at_limit_form(visit: Visit) -> Result<Form> {
+    let current = at_limit_choice(get(&visit).await?.sleep_at_limit);
+    let action = Field::new(
+        Control::Radios,
+        "action",
+        "When the budget or the credit is used up",
+    )
+    .choices([true, false].map(at_limit_choice))
+    .initially(current.value)
+    .argument();
+    Ok(Form::new("At a hard limit", "Save", "budget at-limit")
+        .summary("A server whose memory cannot be saved always stops.")
+        .parent("Budget", PATH)
+        .field(action))
+}
+
+async fn set_at_limit(visit: Visit) -> Result<Done> {
+    let request = SetSleepAtLimitRequest {
+        request_id: visit.request_id(),
+        sleep: visit.get("action") == "sleep",
+    };
+    visit.client.call("budget", request).await?;
+    Ok(Done::go(PATH, "Saved."))
 }
 
 async fn delete_form(_: Visit) -> Result<Form> {

@@ -17,6 +17,7 @@ use super::bill::cost;
 use super::{party, payment, sales};
 use crate::action::Done;
 use crate::pages::cluster::controller::require_operator;
+use crate::pages::identity::class::child;
 use crate::pages::identity::leaving;
 use crate::pages::identity::project;
 use crate::pages::identity::project_member;
@@ -169,8 +170,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .watch(&["event"]))
 }
 
-/// Returns the cards with the customer's people, servers and quota.
-async fn holdings(visit: &Visit) -> Result<[Card; 3]> {
+/// Returns the cards with the customer's people, servers, quota and children.
+async fn holdings(visit: &Visit) -> Result<[Card; 4]> {
     let (principals, project, instances) = tokio::try_join!(
         visit
             .client
@@ -194,6 +195,7 @@ async fn holdings(visit: &Visit) -> Result<[Card; 3]> {
         Card::new("Quota")
             .button(project::quota_button(visit, &project))
             .with(project::meters(&project)),
+        child::allowance_card(visit, &project),
     ])
 }
 

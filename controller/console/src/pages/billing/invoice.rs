@@ -13,7 +13,9 @@ use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/bill/invoices", list).menu(Menu::Billing, 20, "Invoices"),
+        Route::page("/bill/invoices", list)
+            .menu(Menu::Billing, 20, "Invoices")
+            .offered_if(|visit| !visit.is_in_child()),
         Route::page("/bill/invoices/{id}", show).shows("invoice"),
         Route::download("/bill/invoices/{id}/pdf", pdf),
         Route::download("/bill/invoices/{id}/ubl", ubl),

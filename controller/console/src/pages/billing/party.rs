@@ -57,7 +57,9 @@ const DETAILS: [Detail; 10] = [
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, show).menu(Menu::Billing, 40, "Payment"),
+        Route::page(PATH, show)
+            .menu(Menu::Billing, 40, "Payment")
+            .offered_if(|visit| !visit.is_in_child()),
         Route::action("/bill/details", buyer_form, set_buyer),
         Route::action("/site/seller", seller_form, set_seller),
     ]
@@ -85,7 +87,11 @@ async fn show(visit: Visit) -> Result<Page> {
     let (details, budget, unpaid) = tokio::try_join!(get(&visit), budget::get(&visit), unpaid)?;
     let mut billing = Card::new("Billing details")
         .half()
-        .button(visit.button(Role::Admin, "Edit", "/bill/details"))
+        .button(
+            visit
+                .button(Role::Admin, "Edit", "/bill/details")
+                .disabled_if(visit.is_in_child(), "The parent project pays"),
+        )
         .with(facts(details.buyer));
     if details.pending_buyer.is_some() {
         billing = billing.note(

@@ -171,7 +171,8 @@ pub fn resource_title(resource: &str) -> String {
     }
     let title = match resource {
         "exposed-port" => "Exposed port",
-        "address" => "Public address",
+        // Invoices use this term.
+        "address" => "Elastic address",
         "backup" => "Backup storage",
         "disk" => "Disk storage",
         "image" => "Image storage",

@@ -57,7 +57,11 @@ async fn show(visit: Visit) -> Result<Page> {
 
 fn tiles(fields: Fields) -> Part {
     let pairs = fields.0.into_iter();
-    let tiles =
-        pairs.filter_map(|(name, value)| Some(Tile::new(name.label()?, Value::from_view(value))));
+    let tiles = pairs.filter_map(|(name, value)| {
+        Some(Tile::new(
+            crate::view::for_browser(&name.label()?),
+            Value::from_view(value),
+        ))
+    });
     Part::Tiles(tiles.collect())
 }

@@ -1,7 +1,7 @@
 //! Scaling groups: the list, and one group with its members.
 
 mod action;
-mod setting;
+pub(crate) mod setting;
 
 use nube_client::error::Result;
 use nube_present::resource::compute::scaling_group as words;

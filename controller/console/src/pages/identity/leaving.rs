@@ -25,6 +25,12 @@ pub fn button(visit: &Visit, label: &str) -> Button {
 /// Returns the card that leads a customer to the form.
 pub fn card(visit: &Visit) -> Card {
     let project = &visit.who.project_name;
+    if visit.is_in_child() {
+        let parent = &visit.who.parent_name;
+        return Card::untitled().with(Part::text(format!(
+            "Only the admins of `{parent}` can delete `{project}`, under Classes."
+        )));
+    }
     Card::new("Close the account")
         .button(button(visit, "Close the account"))
         .with(Part::text(format!(

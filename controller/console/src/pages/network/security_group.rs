@@ -147,6 +147,7 @@ fn rules(
 async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
     let mut instances = choice::first_instances(visit).await?.instances;
     instances.retain(|instance| instance.security_groups.contains(&group.name));
+    instances.sort_by(|left, right| left.name.cmp(&right.name));
     let table = Table::with_actions("Servers", &instances, |instance| {
         let remove = with_query("remove", [("instance", instance.name.as_str())]);
         let is_last = is_default(group) && instance.security_groups.len() == 1;

@@ -28,6 +28,16 @@ pub fn routes() -> Vec<Route> {
         Route::action("/images/{id}/delete", delete_form, delete),
         Route::variant("/images/{id}/share", true, (share_form, share)),
         Route::variant("/images/{id}/unshare", false, (share_form, share)),
+        Route::variant(
+            "/images/{id}/share-with-children",
+            true,
+            (children_form, share_with_children),
+        ),
+        Route::variant(
+            "/images/{id}/unshare-with-children",
+            false,
+            (children_form, share_with_children),
+        ),
         Route::variant("/images/{id}/publish", true, (publish_form, publish)),
         Route::variant("/images/{id}/unpublish", false, (publish_form, publish)),
     ]
@@ -145,11 +155,27 @@ fn shares(visit: &Visit, image: &Image) -> Card {
         true => ("Unpublish", "/unpublish", "Every project can launch it."),
         false => ("Publish", "/publish", "Only this project can launch it."),
     };
+    let children_row = image.for_children.then(|| {
+        let stop = visit.button(
+            Role::Admin,
+            "Stop sharing",
+            path(image, "/unshare-with-children"),
+        );
+        vec!["All child projects".into(), Value::buttons([stop])]
+    });
     let table = Table::new("Shares", &["Project", "Actions"])
+        .rows(children_row)
         .rows(image.shared_with.iter().map(row))
         .or(Part::text(unshared_text));
-    Card::new("Sharing")
-        .button(visit.button(Role::Admin, "Share", path(image, "/share")))
+    let mut card = Card::new("Sharing");
+    if visit.who.may_have_children && !image.for_children {
+        card = card.button(visit.button(
+            Role::Admin,
+            "Share with child projects",
+            path(image, "/share-with-children"),
+        ));
+    }
+    card.button(visit.button(Role::Admin, "Share", path(image, "/share")))
         .button(visit.button(Role::ClusterAdmin, label, path(image, subpath)))
         .with(table)
 }
@@ -196,6 +222,32 @@ async fn share(visit: Visit, shared: bool) -> Result<Done> {
     Ok(Done::go(
         path(&image, ""),
         format!("{verb} with `{}`.", visit.get("project")),
+    ))
+}
+
+async fn children_form(visit: Visit, shared: bool) -> Result<Form> {
+    let form = match shared {
+        true => form(&visit, "Share", "image share --children").await?,
+        false => form(&visit, "Stop sharing", "image unshare --children").await?,
+    };
+    Ok(form
+        .summary("This applies to all child projects, including later ones.")
+        .note(access_note(shared)))
+}
+
+async fn share_with_children(visit: Visit, shared: bool) -> Result<Done> {
+    let request = SetImageShareRequest {
+        request_id: visit.request_id(),
+        image: visit.parameter("id"),
+        project: String::new(),
+        shared,
+        children: true,
+    };
+    let image = visit.client.call("share image", request).await?;
+    let verb = if shared { "Shared" } else { "No longer shared" };
+    Ok(Done::go(
+        path(&image, ""),
+        format!("{verb} with the child projects."),
     ))
 }
 

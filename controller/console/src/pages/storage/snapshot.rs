@@ -61,7 +61,7 @@ pub fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
     let is_orphan = snapshot.instance_name.is_empty();
     [
         action("Restore", "restore").disabled_if(is_orphan, "Its server was deleted"),
-        launch::button(visit, "Launch", &snapshot.image_id),
+        launch::button(visit, "New server", &snapshot.image_id),
         label::button(visit, "snapshot", &snapshot.id),
         action("Delete", "delete"),
     ]

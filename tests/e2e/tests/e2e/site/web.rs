@@ -1,6 +1,7 @@
 //! The web console: in Chromium, by following every link, and with bad requests.
 
 mod bad_input;
+mod class;
 mod crawl;
 mod customer;
 mod lists;

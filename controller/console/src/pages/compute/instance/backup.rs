@@ -129,11 +129,11 @@ async fn snapshots(visit: &Visit, instance: &Instance) -> Result<Card> {
     let table = Table::with_actions("Snapshots", &snapshots, |taken| {
         snapshot::actions(visit, taken)
     });
-    let none = Part::text(
-        "There is none. A snapshot copies the system disk, as a template for more servers.",
-    );
+    let purpose = "A snapshot copies only the system disk, as a template for more servers.";
+    let none = Part::text("There is none.");
     Ok(Card::new("Snapshots")
         .button(action(visit, instance, "Take a snapshot", "/snapshot"))
+        .with(Part::text(purpose))
         .with(table.without(&["Server"]).or(none)))
 }
 

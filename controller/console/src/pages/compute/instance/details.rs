@@ -1,6 +1,7 @@
 //! The first tab of an instance: what it is, how to reach it, and what can be done with it.
 
 use nube_client::error::Result;
+use nube_present::resource::compute::instance::image_title;
 use nube_present::text::mib;
 use nube_present::text::shell_word;
 use nube_present::view::{Fields, View};
@@ -17,8 +18,8 @@ use crate::pages::identity::ssh_key;
 use crate::pages::label;
 use crate::values::segment;
 use crate::values::with_query;
-use crate::view::Tile;
 use crate::view::{Button, Card, Page, Part, Table, Tone, Value};
+use crate::view::{Tile, system_mark};
 use crate::visit::Visit;
 
 /// The average month, as in the prices of types.
@@ -81,11 +82,17 @@ fn summary(instance: &Instance) -> Card {
         mib(instance.memory_mib),
         mib(instance.disk_mib)
     );
+    let system = Value {
+        mark: Some(system_mark(&instance.image_name)),
+        ..image_title(instance).into()
+    };
     Card::untitled().with(Part::Tiles(vec![
+        Tile::new("System", system),
         Tile::new("Size", Value::from(&instance.instance_type).detail(size)),
         Tile::new(
             "Private address",
-            Value::from(&instance.private_ip).detail(&instance.network_name),
+            Value::from(&instance.private_ip)
+                .detail(format!("in the network {}", instance.network_name)),
         ),
         Tile::new(
             "Cost per month",

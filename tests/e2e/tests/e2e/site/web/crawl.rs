@@ -35,7 +35,7 @@ pub const VARIANTS: [(&str, &str, u32); 4] = [
     ("dark-wide", "dark", 1280),
     ("light-phone", "light", 375),
 ];
-const SETUP: [&str; 24] = [
+const SETUP: [&str; 26] = [
     "launch micro --name web --label app=web",
     "address pool add 198.51.100.0/28",
     "address allocate www",
@@ -56,6 +56,8 @@ const SETUP: [&str; 24] = [
     "snapshot create before --from web",
     "invite guest@example.com --print",
     "budget set --monthly 50",
+    "child allow --children 3",
+    "child create ci --limit 20",
     "project create zebra",
     "--project zebra ssh-key generate zebra-key",
     "--project zebra network create zebra-network",
@@ -88,6 +90,21 @@ fn one_of_each() -> Result<Cloud> {
         ctl(&cloud, line)?;
     }
     ctl(&cloud, "expose web 80")?;
+    let roster = cloud.scratch().join("roster.csv");
+    std::fs::write(
+        &roster,
+        "name,email\n<marquee>injected</marquee>,ada@example.edu\n",
+    )?;
+    let create = "class create linux --image micro --limit 5 --ends 90d --yes";
+    let links = cloud.scratch().join("links.csv");
+    ctl(
+        &cloud,
+        &format!(
+            "{create} --roster {} --links {}",
+            roster.display(),
+            links.display()
+        ),
+    )?;
     for (kind, name) in RESOURCES {
         cloud.ctl(&["label", kind, name, &format!("note={MARKUP}")])?;
     }
@@ -362,6 +379,9 @@ fn every_link_works_in_every_role() -> Result<()> {
     for form in ["sleep", "wake", "sleep-policy"] {
         let pattern = format!("/instances/ID/{form}");
         assert!(samples(&pages).contains_key(&pattern), "{pattern}");
+    }
+    for pattern in ["/new-class", "/classes/linux/roster", "/children/delete"] {
+        assert!(samples(&pages).contains_key(pattern), "{pattern}");
     }
     another_project_sees_none_of(cloud, &pages)?;
     crawl_as(cloud, "on-call", "operator", &["--cluster"])?;
