@@ -108,6 +108,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
             let config = config::Config::load(&config)
                 .with_context(|| format!("reading {}", config.display()))?;
             let runtime = tokio::runtime::Builder::new_multi_thread()
+                .thread_stack_size(nube_consensus::STACK_BYTES)
                 .enable_all()
                 .build()?;
             // Dropped after the server and before the runtime, to flush the remaining spans.

@@ -365,6 +365,7 @@ fn serve(
     // Agents get their own threads. Behind the tasks of a thousand sessions, Raft's heartbeats
     // would wait for longer than the election timeout.
     let mut threads = tokio::runtime::Builder::new_multi_thread();
+    threads.thread_stack_size(nube_consensus::STACK_BYTES);
     let threads = threads.thread_name("agents").enable_all().build()?;
     // Sessions must outlive the listener, until the leadership has been handed over.
     let agents = Box::leak(Box::new(threads)).spawn(serve_from(Arc::clone(&context), agents)?);

@@ -40,6 +40,9 @@ use callers::Callers;
 use snapshots::SnapshotJob;
 use transfer::Transfers;
 
+/// In an unoptimized build, decoding takes most of a megabyte for each level of a nested command.
+pub const STACK_BYTES: usize = 8 << 20;
+
 /// Inputs of each kind that are taken at once. Larger: better batches under load, but later ticks.
 const INPUTS_MAX: usize = 1024;
 /// Proposals in the log that are not applied yet. Larger: more memory when the quorum is slow.
@@ -136,6 +139,7 @@ fn start_with<S: StateMachine>(
     driver.publish();
     let thread = std::thread::Builder::new()
         .name("consensus".to_owned())
+        .stack_size(STACK_BYTES)
         .spawn(move || crate::fatal::abort_on_panic("driver", || driver.run()))
         .map_err(|source| Error::Io {
             step: "start thread",

@@ -50,7 +50,7 @@ mod wire;
 
 pub use crate::core::{Committed, Core, Input, Outgoing, Output, Persist, RoleChange, Ticket};
 pub use config::Config;
-pub use driver::start;
+pub use driver::{STACK_BYTES, start};
 pub use entry::{EntryKind, HardState, LogEntry, Membership, MembershipChange, SnapshotMeta};
 pub use error::{Error, MembershipError, ProposeError, ReadError};
 pub use handle::{Applied, Handle};

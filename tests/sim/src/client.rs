@@ -3,6 +3,7 @@
 
 pub mod billing;
 mod children;
+mod draw;
 pub mod groups;
 pub mod networks;
 pub mod ops;
@@ -126,7 +127,7 @@ impl World {
         let number = self.clients[at].number;
         let op = self.drawing_as(Owner::Call(at, number), |world| {
             let client = &mut world.clients[at];
-            ops::draw(&mut world.random, client, &world.check, &world.scenario)
+            draw::draw(&mut world.random, client, &world.check, &world.scenario)
         });
         let client = &mut self.clients[at];
         let call = Call {

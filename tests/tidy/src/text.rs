@@ -58,6 +58,11 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "tests/e2e/tests/e2e/storage/full_disk.rs",
         "a guest's own shell, with constant text",
     ),
+    ("tests/e2e/tests/e2e/compute/sleep/limit.rs", "as above"),
+    (
+        "tests/e2e/tests/e2e/site/web/person.rs",
+        "the console prints its examples for a shell",
+    ),
     (
         "tests/harness/src/isolated.rs",
         "tests prepare their own namespaces with scripts of their own",

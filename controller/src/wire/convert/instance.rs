@@ -31,8 +31,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let project = instance.project;
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
-    let snapshot =
-        snapshot::of_image(state, instance.image).filter(|snapshot| snapshot.project == project);
+
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::storage::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
@@ -45,7 +44,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         instance_type: instance.instance_type.clone(),
         image_id: instance.image.to_string(),
         image_name: image_name.unwrap_or_default(),
-        snapshot_name: super::id_or_empty(snapshot.map(|snapshot| &snapshot.name)),
+
         desired_state: desired(instance.desired).into(),
         state: instance_state(instance.state).into(),
         stage: stage(instance.stage).into(),
@@ -180,6 +179,10 @@ fn machine_uuid(instance: &state::Instance, image: Option<&state::Image>) -> Str
 }
 
 fn fill_media(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
+    let snapshot = snapshot::of_image(state, instance.image);
+    let own_snapshot = snapshot.filter(|snapshot| snapshot.project == instance.project);
+    message.snapshot_name = super::id_or_empty(own_snapshot.map(|snapshot| &snapshot.name));
+
     let find = |id: Option<_>| state.images.get(&id?);
     let name = |image| image::image_name(state, image, instance.project);
     for (drive, id) in (1..).zip(instance.discs()) {

@@ -190,7 +190,7 @@ fn a_parents_invoice_follows_from_its_own_and_its_childrens_usage() -> Result<()
     let lines = cluster::rows(invoice, "lines")?.iter();
     let children = lines.filter(|line| line["kind"] == "INVOICE_LINE_KIND_CHILD");
     let names = Vec::from_iter(children.map(|line| text(&line["description"])));
-    assert_eq!(names, ["limited", "departed", "steady"]);
+    assert_eq!(names, ["capped", "deleted", "steady"]);
     documents::ubl_is_valid(&cluster, std::slice::from_ref(invoice), &python)?;
     assert_eq!(cluster.json(&["bill", "verify"])?["exact"], true);
 

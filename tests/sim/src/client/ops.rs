@@ -19,19 +19,13 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::networks::{self, Port};
-use super::{Client, Known, billing, groups, restores, settings, site, storage};
-use crate::checker::Checker;
+use super::networks::Port;
 use crate::controller::leader::PROJECT;
-use crate::scenario::Scenario;
 
 /// The instance type of all launches.
 pub(super) const TYPE: &str = "n1.micro";
 /// The other type that instances may get.
 pub(super) const LARGER: &str = "n1.small";
-
-/// Draws a command of one part of the workload, or none. The text is an unused name.
-pub type Draw = fn(&mut StdRng, &State, ProjectId, &str) -> Option<Command>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
@@ -87,7 +81,7 @@ pub enum Op {
     List {
         project: ProjectId,
     },
-    /// The result of a [`Draw`].
+    /// A command that a part of the workload has drawn.
     Prepared(Box<Command>),
 }
 
@@ -394,110 +388,4 @@ pub(super) fn launch(
         new_volumes: None,
     });
     Made::Command(Box::new(command))
-}
-
-pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario: &Scenario) -> Op {
-    let known = &mut client.known;
-    known.names += 1;
-    let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
-    let own_project = known.projects[random.random_range(0..known.projects.len())];
-    let state = check.reference.state();
-    let project = super::children::member(random, state, own_project);
-    if nube_state::storage::image::of_project(state, project)
-        .next()
-        .is_none()
-    {
-        let name = fresh("image", known);
-        return Op::RegisterImage { project, name };
-    }
-    let parts: [(bool, &str, Draw); 8] = [
-        (scenario.bills, "c", super::children::draw),
-        (scenario.restores, "r", restores::draw),
-        (scenario.bills, "b", billing::draw),
-        (scenario.edits, "e", settings::draw),
-        (scenario.groups, "g", groups::draw),
-        (scenario.storage, "s", storage::draw),
-        (scenario.networks, "n", networks::draw),
-        (scenario.bills, "w", site::draw),
-    ];
-    for (is_on, prefix, draw) in parts {
-        if is_on && let Some(command) = draw(random, state, project, &fresh(prefix, known)) {
-            return Op::Prepared(Box::new(command));
-        }
-    }
-    match random.random_range(0..100) {
-        0..=2 => Op::CreateProject {
-            name: fresh("p", known),
-        },
-        // The model of these three knows nothing of children.
-        3 if known.projects.len() > 1 => Op::DeleteProject {
-            project: own_project,
-        },
-        4..=9 => Op::SetQuota {
-            project: own_project,
-            instances: random.random_range(1..40),
-        },
-        10..=17 => Op::GetQuota {
-            project: own_project,
-        },
-        18..=19 => Op::RevokeCertificates {
-            with_certificate: random.random_bool(0.7),
-        },
-        20..=22 => Op::ImportKey {
-            project,
-            name: fresh("key", known),
-        },
-        23..=32 => Op::List { project },
-        33..=60 => Op::Launch {
-            project,
-            name: fresh("vm", known),
-            count: if random.random_bool(0.8) {
-                1
-            } else {
-                random.random_range(2..6)
-            },
-            pack: random.random_bool(0.3),
-            replace: random.random_bool(0.5),
-            options: scenario
-                .edits
-                .then(|| settings::launch_options(random, state))
-                .flatten(),
-            port: scenario
-                .networks
-                .then(|| Port::draw(random, state, project))
-                .flatten(),
-        },
-        _ => change(random, known).unwrap_or(Op::List { project }),
-    }
-}
-
-fn change(random: &mut StdRng, known: &mut Known) -> Option<Op> {
-    if known.instances.is_empty() {
-        return None;
-    }
-    let at = random.random_range(0..known.instances.len());
-    let (project, instance) = known.instances[at];
-    let action = match random.random_range(0..12) {
-        10..=11 => {
-            return Some(Op::Resize {
-                project,
-                instance,
-                instance_type: [TYPE, LARGER][random.random_range(0..2)],
-                grows: random.random_bool(0.3),
-            });
-        }
-        0..=1 => PowerAction::Stop,
-        2..=3 => PowerAction::Start,
-        4..=5 => PowerAction::Reboot,
-        _ => PowerAction::Delete,
-    };
-    if action == PowerAction::Delete {
-        known.instances.swap_remove(at);
-    }
-    Some(Op::Change {
-        project,
-        instance,
-        action,
-        force: random.random_bool(0.2),
-    })
 }

@@ -259,6 +259,13 @@ fn with_credit_fields(visit: &Visit, mut form: Form) -> Form {
         )
 }
 
+fn with_charge_fields(form: Form) -> Form {
+    let description = Field::text("description", "Description")
+        .required()
+        .example("Setup");
+    form.field(amount_field()).field(description.argument())
+}
+
 fn reason_field() -> Field {
     Field::text("reason", "Reason")
         .required()
@@ -290,12 +297,11 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
         Change::Charge => {
             let summary = "It appears on this month's invoice, plus VAT. The same description \
                            replaces a charge, and the amount 0 removes it.";
-            let description = Field::text("description", "Description")
-                .required()
-                .example("Setup");
-            form("Add a charge", Command::new("invoice charge"), summary)
-                .field(amount_field())
-                .field(description.argument())
+            with_charge_fields(form(
+                "Add a charge",
+                Command::new("invoice charge"),
+                summary,
+            ))
         }
         Change::Prepaid(true) => {
             let summary = "Servers stop when the balance reaches zero, so add credit first.";
@@ -328,17 +334,21 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
             form("Reject", command, "The earlier details stay.")
         }
         Change::Approved(true) => {
-            let pending = party::get(&visit).await?.pending_buyer;
             let command = Command::new("invoice buyer --approve");
-            form(
+            let form = form(
                 "Approve",
                 command,
                 "Check the VAT ID and the address first.",
-            )
-            .field(Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref())))
-            .note(party::facts(pending))
+            );
+            with_pending_buyer(&visit, form).await?
         }
     })
+}
+
+async fn with_pending_buyer(visit: &Visit, form: Form) -> Result<Form> {
+    let pending = party::get(visit).await?.pending_buyer;
+    let version = Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref()));
+    Ok(form.field(version).note(party::facts(pending)))
 }
 
 async fn change(visit: Visit, change: Change) -> Result<Done> {

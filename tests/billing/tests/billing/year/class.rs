@@ -22,8 +22,8 @@ impl Year {
         year.boot(HOST, year.now)?;
         year.apply(POLISH.id, Command::AllowChildren(POLISH.id, 3, 0))?;
         year.launch(POLISH.id, HOST, "n1.micro", "teacher")?;
-        year.add_child("limited", "n1.large", Some(Nanos(1_000_000_000)))?;
-        let departing = year.add_child("departed", "n1.small", None)?;
+        year.add_child("capped", "n1.large", Some(Nanos(1_000_000_000)))?;
+        let departing = year.add_child("deleted", "n1.small", None)?;
         year.add_child("steady", "n1.micro", None)?;
         year.advance(year.now + 10 * DAY_MS)?;
         year.delete_project(departing)?;

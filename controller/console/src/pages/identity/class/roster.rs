@@ -44,7 +44,7 @@ async fn update_form(visit: Visit) -> Result<Form> {
         .argument(&class)
         .option("--roster", "FILE");
     let mut form = Form::new(format!("Update the roster of {class}"), "Update the class", command)
-        .summary("Give the whole roster: whoever is missing is removed. The template and the limits apply only to new people.")
+        .summary("Give the whole roster: people who are missing are removed. The template and the limits apply only to new people.")
         .parent(&class, path(&class, ""));
     let model = typical(&students(&visit).await?);
     for field in fields(&visit).await? {
@@ -106,7 +106,7 @@ fn roster(visit: &Visit) -> Result<Vec<u8>> {
     let invalid = |text| Error::invalid("roster", text);
     match (visit.values.get("roster_file"), visit.values.get("roster")) {
         ("", "") => Err(invalid("Choose a file, or paste addresses.")),
-        // Trimming would shift the columns and the row numbers of pasted cells.
+        // Trimming would shift the columns and the row numbers of a pasted table.
         ("", _) => Ok(visit.values.raw("roster").into()),
         (file, "") => {
             hex::decode(file).map_err(|_| invalid("The file arrived damaged. Choose it again."))

@@ -32,7 +32,7 @@ fn create_class(cloud: &Cloud) -> Result<()> {
     let roster = roster.display();
     let create = format!(
         "class create linux --roster {roster} --links {roster}.links --image micro --limit 5 \
-         --ends 30d --instances 2 --exposed-ports 1 --types n1.micro,c1.micro --yes"
+         --ends 30d --instances 2 --exposed-ports 1 --allowed-types n1.micro,c1.micro --yes"
     );
     ctl(cloud, &create)?;
     ctl(
@@ -66,7 +66,7 @@ fn a_program_continues_when_the_teacher_raises_the_limit() -> Result<()> {
         text(&exposed, "public_address")?,
         exposed["public_port"]
     );
-    let greeting = || {
+    let banner = || {
         shell(&format!(
             "curl -s --noproxy '*' --max-time 5 {ssh_url} </dev/null || true"
         ))
@@ -75,7 +75,7 @@ fn a_program_continues_when_the_teacher_raises_the_limit() -> Result<()> {
     let mut session =
         cloud.command(&["--project", STUDENT, "exec", "server", "--", "sleep", "600"])?;
     let mut session = session.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    ensure!(greeting()?.starts_with("SSH-"));
+    ensure!(banner()?.starts_with("SSH-"));
 
     ctl(cloud, "class update linux --limit 0.000001")?;
     for guest in GUESTS {
@@ -88,7 +88,7 @@ fn a_program_continues_when_the_teacher_raises_the_limit() -> Result<()> {
             "{refusal:#}"
         );
     }
-    assert_eq!(greeting()?, "");
+    assert_eq!(banner()?, "");
     session.kill()?;
     session.wait()?;
 
