@@ -137,15 +137,7 @@ fn start_with<S: StateMachine>(
     };
     driver.state_machine.applied(applied);
     driver.publish();
-    let thread = std::thread::Builder::new()
-        .name("consensus".to_owned())
-        .stack_size(STACK_BYTES)
-        .spawn(move || crate::fatal::abort_on_panic("driver", || driver.run()))
-        .map_err(|source| Error::Io {
-            step: "start thread",
-            path: "driver".into(),
-            source,
-        })?;
+    let thread = spawn(driver)?;
     Ok(handle(
         config,
         inbox,
@@ -155,6 +147,18 @@ fn start_with<S: StateMachine>(
         shared_space,
         thread,
     ))
+}
+
+fn spawn<S: StateMachine>(driver: Driver<S>) -> Result<std::thread::JoinHandle<()>, Error> {
+    std::thread::Builder::new()
+        .name("consensus".to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(move || crate::fatal::abort_on_panic("driver", || driver.run()))
+        .map_err(|source| Error::Io {
+            step: "start thread",
+            path: "driver".into(),
+            source,
+        })
 }
 
 /// Returns `error`, after quarantining the member if the error means that it lost durable state.

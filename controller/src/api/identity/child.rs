@@ -26,6 +26,7 @@ use crate::wire::{Reply, convert, field, page, status};
 
 /// This leaves room for teams, and for links that expire unused.
 const INVITATIONS_PER_CHILD: u32 = 3;
+const INVITATIONS_MAX: u32 = 100_000;
 
 pub struct Service {
     pub context: SharedContext,
@@ -84,6 +85,15 @@ impl ChildService for Service {
         let (permit, change) = mutate::take(request)?;
         let usual_invitations = change.children_max.saturating_mul(INVITATIONS_PER_CHILD);
         let invitations_max = change.invitations_max.unwrap_or(usual_invitations);
+        if change
+            .invitations_max
+            .is_some_and(|count| count > INVITATIONS_MAX)
+        {
+            return Err(status::invalid(
+                "invitations_max",
+                format!("{invitations_max} is not 0 to {INVITATIONS_MAX}"),
+            ));
+        }
         let allow = Command::AllowChildren(permit.project, change.children_max, invitations_max);
         let done = mutate(&self.context, &change, &permit, |_| Ok(allow.clone())).await?;
         done.show(permit.project, convert::project)
@@ -134,6 +144,9 @@ impl ChildService for Service {
     ) -> Reply<v1::ListChildrenResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
+        field::optional(&message.class_name, |name| {
+            field::host_name("class_name", name)
+        })?;
         let is_wanted = |child: &&Child| {
             let class = child.seat.as_ref().map(|seat| seat.class.as_str());
             message.class_name.is_empty() || class == Some(&message.class_name)

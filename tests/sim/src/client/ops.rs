@@ -20,6 +20,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::networks::Port;
+use super::{Known, settings};
 use crate::controller::leader::PROJECT;
 
 /// The instance type of all launches.

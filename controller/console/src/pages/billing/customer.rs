@@ -323,11 +323,8 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
         }
         Change::Suspended(false) => {
             let command = Command::new("customer resume").argument(name);
-            form(
-                "Resume",
-                command,
-                "The customer can start the servers again.",
-            )
+            let summary = "The customer can start the servers again.";
+            form("Resume", command, summary)
         }
         Change::Approved(false) => {
             let command = Command::new("invoice buyer --reject");

@@ -128,7 +128,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .paged(&visit, "");
     Ok(page
         .card(whole_class.with(totals(&class)))
-        .card(Card::new("Students").with(table))
+        .card(Card::new("Students").with(Part::text("To change single students, check their rows, and use the buttons below the table.")).with(table))
         .command(Command::new("class show").argument(name))
         .every(REFRESH_SECONDS))
 }

@@ -65,7 +65,11 @@ async fn form(visit: Visit) -> Result<Form> {
     {
         form = form.note(Part::note(
             Tone::Bad,
-            error.lines().next().unwrap_or_default(),
+            error
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .trim_start_matches("close project: "),
         ));
     }
     if let Some(operation) = &contents.closure {

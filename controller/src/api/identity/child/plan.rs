@@ -323,7 +323,10 @@ impl Step {
         let mut parts = Vec::from_iter(first_part.map(str::to_owned));
         parts.extend(self.leaving.iter().map(|email| format!("remove {email}")));
         if !self.uninvited.is_empty() {
-            parts.push(format!("invite {}", self.uninvited.len()));
+            parts.push(match self.uninvited.len() {
+                1 => "send an invitation".to_owned(),
+                count => format!("send {count} invitations"),
+            });
         }
         if self.needs_instance {
             parts.push("launch a server".to_owned());

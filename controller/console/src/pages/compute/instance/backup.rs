@@ -134,7 +134,7 @@ async fn snapshots(visit: &Visit, instance: &Instance) -> Result<Card> {
     Ok(Card::new("Snapshots")
         .button(action(visit, instance, "Take a snapshot", "/snapshot"))
         .with(Part::text(purpose))
-        .with(table.without(&["Server"]).or(none)))
+        .with(table.without(&["Server", "Labels"]).or(none)))
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {

@@ -147,7 +147,7 @@ fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
     let servers = plural(plan.children as usize, "server");
     let mut boxes = vec![
         Choice::new(inputs.finalize(), format!("Spend at most {highest}"))
-            .detail(format!("For {servers}, at today's prices and without VAT")),
+            .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted.")),
     ];
     let deletions = calls::deletions(plan);
     if !deletions.is_empty() {

@@ -68,7 +68,7 @@ const CLASS_ACTIONS: &[Action] = &[
     },
     Action {
         path: "/classes/{class}/limits",
-        label: "Change limits or end",
+        label: "Change limits or end date",
         command: "class update",
         change: Change::Limits,
     },
@@ -90,7 +90,7 @@ const CLASS_ACTIONS: &[Action] = &[
 const CHILD_ACTIONS: &[Action] = &[
     Action {
         path: "/children/limits",
-        label: "Change limits or end",
+        label: "Change limits or end date",
         command: "child update",
         change: Change::Limits,
     },

@@ -60,6 +60,12 @@ fn a_program_continues_when_the_teacher_raises_the_limit() -> Result<()> {
         ];
         cloud.until("the program starts", || cloud.ctl(&start))?;
     }
+    ctl(
+        cloud,
+        &format!(
+            "--project {STUDENT} security-group add-rule default --protocol tcp --port 22 --from 0.0.0.0/0"
+        ),
+    )?;
     let exposed = cloud.json(&["--project", STUDENT, "expose", "server", "22"])?;
     let ssh_url = format!(
         "telnet://{}:{}",
@@ -75,7 +81,10 @@ fn a_program_continues_when_the_teacher_raises_the_limit() -> Result<()> {
     let mut session =
         cloud.command(&["--project", STUDENT, "exec", "server", "--", "sleep", "600"])?;
     let mut session = session.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    ensure!(banner()?.starts_with("SSH-"));
+    cloud.until("SSH answers", || {
+        ensure!(banner()?.starts_with("SSH-"));
+        Ok(())
+    })?;
 
     ctl(cloud, "class update linux --limit 0.000001")?;
     for guest in GUESTS {

@@ -28,8 +28,9 @@ const TERMINAL: &str = "#terminal .xterm-rows";
 /// The wide variant is last, because a phone hides the menu.
 const VARIANTS: [(&str, &str, u32); 2] = [("phone", "dark", 390), ("wide", "light", 1280)];
 /// The tables that may grow with a class: its bill, its audit trail, and the answers for retries.
-const LASTING_TABLES: [&str; 9] = [
+const LASTING_TABLES: [&str; 10] = [
     "accounts",
+    "traffic_usage",
     "books",
     "children",
     "descriptions",
