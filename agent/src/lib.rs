@@ -28,6 +28,7 @@ pub mod log;
 pub mod metrics;
 pub mod network;
 pub mod program;
+mod proxy;
 pub mod reconciler;
 pub mod run;
 pub mod runtime;

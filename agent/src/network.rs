@@ -23,6 +23,7 @@ pub mod mirror;
 pub mod plan;
 pub mod port;
 pub mod public;
+pub mod published;
 pub mod rules;
 #[cfg(test)]
 pub mod scratch;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use nube_proto::agent::v1::ProxySettings;
 use nube_proto::agent::v1::{Hello, NetworkChanges, agent_message};
 use nube_types::net::IpPrefix;
 use tokio::signal::unix::{SignalKind, signal};
@@ -33,10 +34,12 @@ use crate::network::guests::Present;
 use crate::network::hosts::{self, Hosts};
 use crate::network::keys::OwnKeys;
 use crate::network::port::Networks;
+use crate::network::published::Sites;
 use crate::network::service::Services;
 use crate::network::store::Store;
 use crate::network::task::{Parts, Task};
 use crate::network::wireguard::key::PublicKeys;
+use crate::proxy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::journal::Journal;
 use crate::sandbox::fencer::Deadline;
@@ -95,6 +98,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 overlay,
                 keys,
                 store,
+                sites: watch::Sender::new(None),
             };
             let health = Health {
                 data_dir: config.data_dir.clone(),
@@ -150,6 +154,7 @@ struct TenantNetworks {
     overlay: Option<Ipv4Addr>,
     keys: OwnKeys,
     store: Store,
+    sites: watch::Sender<Option<Sites>>,
 }
 
 impl TenantNetworks {
@@ -176,9 +181,29 @@ impl TenantNetworks {
             controllers: overlay_routes(config),
             hello: hello.clone(),
             traffic_report: Duration::from_secs(config.traffic_report_seconds.into()),
+            sites: self.sites,
             services: Services::new(host, resolvers, Some(config.zone.clone())),
         })
     }
+}
+
+/// Starts the proxy's task on a real host, and returns the sender of its settings.
+fn start_proxy(
+    tasks: &mut JoinSet<()>,
+    config: &Config,
+    networks: Option<&TenantNetworks>,
+    controllers: &Controllers,
+) -> watch::Sender<Option<ProxySettings>> {
+    let settings = watch::Sender::new(None);
+    if let Some(networks) = networks {
+        tasks.spawn(proxy::run(proxy::Parts {
+            directory: proxy::directory(&config.data_dir),
+            settings: settings.subscribe(),
+            sites: networks.sites.subscribe(),
+            controllers: controllers.clone(),
+        }));
+    }
+    settings
 }
 
 /// Returns the controllers whose route gives the overlay address, unless that is configured.
@@ -218,7 +243,6 @@ async fn serve<D: Driver + Storage>(
     let (clock, cache) = (Clock::BootTime, Arc::clone(&images));
     let recovery = Reconciler::recover(driver.clone(), cache, journal.clone(), deadline, clock);
     let (reconciler, view) = recovery.await?;
-    // Create the channels and the parts that they connect.
     let (to_reconciler, for_reconciler) = mpsc::channel(EVENTS_QUEUED);
     let (to_hub, for_hub) = mpsc::channel(EVENTS_QUEUED);
     let (roster, addresses) = Roster::new(config.controllers.clone(), journal.controllers()?);
@@ -241,6 +265,7 @@ async fn serve<D: Driver + Storage>(
         to_reconciler,
         Channels {
             desired,
+            proxy: start_proxy(&mut tasks, &config, networks.as_ref(), &controllers),
             keys: changed_keys,
             sleepers: driver.sleepers(),
             said,
@@ -323,9 +348,14 @@ pub async fn clean(
     keep_disks: Option<Duration>,
 ) -> anyhow::Result<Vec<String>> {
     let _lock = lock(config)?;
+    let proxy_directory = proxy::directory(&config.data_dir);
+    proxy::stop(&proxy_directory)
+        .await
+        .context("cannot stop the proxy")?;
     if let Some(grace) = keep_disks {
         return halt(config, netns, grace).await;
     }
+    proxy::remove_files(&proxy_directory).context("cannot remove the proxy's files")?;
     let target = clean::Target {
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),

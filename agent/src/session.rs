@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_proto::agent::v1::ProxySettings;
 use nube_proto::agent::v1::{AgentMessage, NetworkChanges, agent_message, controller_message};
 use tokio::sync::{mpsc, watch};
 
@@ -48,10 +49,11 @@ pub enum LinkEvent {
     Removed,
 }
 
-/// Channels between the hub and the tasks for networks and SSH keys.
+/// Channels between the hub and the tasks for networks, the proxy and SSH keys.
 #[derive(Debug)]
 pub struct Channels {
     pub desired: mpsc::UnboundedSender<NetworkChanges>,
+    pub proxy: watch::Sender<Option<ProxySettings>>,
     pub keys: watch::Sender<crate::keys::Changed>,
     pub sleepers: Arc<crate::sleep::Sleepers>,
     /// Reports for the leader. They are periodic, so they are dropped while
@@ -198,6 +200,7 @@ impl HubTask {
                 // There is no receiver when guests are simulated.
                 let _ = self.channels.desired.send(networks);
             }
+            HubOutput::Proxy(settings) => drop(self.channels.proxy.send_replace(Some(settings))),
             HubOutput::Mismatch(stream) => {
                 tracing::error!(
                     stream,

@@ -40,7 +40,7 @@ pub const TOPICS: [(&str, &str); 11] = [
     (
         "Network",
         "network subnet gateway nat-gateway route-table security-group prefix-list address expose \
-         unexpose load-balancer explain-path uplink",
+         unexpose publish unpublish load-balancer explain-path uplink",
     ),
     (
         "Billing",

@@ -10,6 +10,7 @@ pub mod metrics;
 pub mod networks;
 mod news;
 pub mod protocol;
+mod proxy;
 pub mod service;
 pub mod session;
 mod sleep;

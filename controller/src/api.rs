@@ -60,6 +60,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         network::security_group: security_group_service_server::SecurityGroupServiceServer,
         network::address: address_service_server::AddressServiceServer,
         network::exposed_port: exposed_port_service_server::ExposedPortServiceServer,
+        network::published_name: published_name_service_server::PublishedNameServiceServer,
         network::uplink: uplink_service_server::UplinkServiceServer,
         network::load_balancer: load_balancer_service_server::LoadBalancerServiceServer,
         compute::scaling_group: scaling_group_service_server::ScalingGroupServiceServer,

@@ -274,6 +274,7 @@ impl ClusterFixture {
     pub fn balancer(&mut self, app: &str, elastic: Option<AddressId>) -> LoadBalancerId {
         let id = LoadBalancerId(self.draw());
         self.done(Command::CreateLoadBalancer(CreateLoadBalancer {
+            options: Default::default(),
             project: PROJECT,
             id,
             name: name("front"),

@@ -1,5 +1,7 @@
 //! Requests to other servers, and the addresses that a tenant's URL may lead to.
 
+pub mod dns;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 

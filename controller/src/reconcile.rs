@@ -1,6 +1,7 @@
 //! The leader's control loops. Each round reads a view, plans and proposes. The loops keep no
 //! state, so the next round retries after a failed proposal or a change of leader.
 
+mod acme;
 pub mod backups;
 pub mod billing;
 pub mod certificate;
@@ -13,9 +14,11 @@ pub mod links;
 pub mod mail;
 pub mod member;
 pub mod moves;
+pub mod names;
 pub mod node;
 pub mod people;
 pub mod problems;
+pub mod readiness;
 pub mod replace;
 pub mod restores;
 pub mod scaling;

@@ -152,6 +152,13 @@ fn start_loops(context: &SharedContext) -> JoinSet<()> {
     loops.spawn(delivery::run::<mail::Outbox>(Arc::clone(context)));
     loops.spawn(delivery::run::<Checks>(Arc::clone(context)));
     loops.spawn(delivery::run::<Orders>(Arc::clone(context)));
+    loops.spawn(delivery::run::<reconcile::names::Registrations>(
+        Arc::clone(context),
+    ));
+    loops.spawn(delivery::run::<reconcile::names::Checks>(Arc::clone(
+        context,
+    )));
+    loops.spawn(reconcile::readiness::run(Arc::clone(context)));
     loops.spawn(mail::remind_and_warn(Arc::clone(context)));
     loops.spawn(reconcile::problems::run(Arc::clone(context)));
     loops.spawn(reconcile::cluster_backups::run(Arc::clone(context)));

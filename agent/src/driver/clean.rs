@@ -114,6 +114,7 @@ async fn clean_host(target: &Target) -> io::Result<()> {
         crate::host::routing::Routing::default()
             .apply(&links)
             .await?;
+        crate::network::public::set_proxy_addresses(&links, false).await?;
         // An agent may have died before it moved the device to its own namespace.
         links.delete(&device).await?;
 

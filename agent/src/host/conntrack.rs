@@ -6,6 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
+use nube_types::net::PROXY;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use serde::{Deserialize, Serialize};
@@ -156,16 +157,25 @@ impl Flow {
     pub fn follows(&self, addresses: &[IpAddr]) -> bool {
         let [(source, _), _] = self.original;
         let [(new_destination, _), (new_source, _)] = self.reply;
-        let is_masqueraded = matches!(new_source, IpAddr::V4(address) if address.is_link_local());
+        let is_masqueraded = matches!(new_source, IpAddr::V4(address) if address.is_link_local() && !PROXY.has(address));
         let ends = [source, new_destination];
         !is_masqueraded && ends.iter().any(|end| addresses.contains(end))
     }
 
-    /// Returns the flow as the guest's next host sees it. A flow to an exposed port stays
-    /// translated at its edge.
-    pub fn past_its_edge(mut self) -> Self {
+    /// Returns whether its destination has been translated.
+    pub fn is_redirected(&self) -> bool {
         let [_, (destination, _)] = self.original;
-        if matches!(destination, IpAddr::V4(address) if address.is_link_local()) {
+        let [(new_destination, _), _] = self.reply;
+        destination != new_destination
+    }
+
+    /// Returns the flow as the guest's next host sees it. A flow to an exposed port, from the proxy
+    /// or to one of `balancers` stays translated on the host where it has entered.
+    pub fn past_its_edge(mut self, balancers: &[IpAddr]) -> Self {
+        let [(source, _), (destination, _)] = self.original;
+        let is_exposed = matches!(destination, IpAddr::V4(address) if address.is_link_local());
+        let is_proxied = matches!(source, IpAddr::V4(address) if PROXY.has(address));
+        if is_exposed || is_proxied || balancers.contains(&destination) {
             self.original = [self.reply[1], self.reply[0]];
         }
         self

@@ -182,7 +182,7 @@ pub fn signal_families(is_wanted: impl Fn(Family) -> bool, signal: Signal) -> io
 }
 
 /// All pids in `/proc`. Their processes may have exited by now.
-fn pids() -> io::Result<impl Iterator<Item = u32>> {
+pub fn pids() -> io::Result<impl Iterator<Item = u32>> {
     let entries = std::fs::read_dir("/proc")?;
     Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
 }

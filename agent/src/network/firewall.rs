@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
+use nube_types::net::PROXY;
 use nube_types::net::{IpPrefix, Ipv4Prefix, LINK_LOCAL, transit_mac};
 use serde_json::{Value, json};
 
@@ -50,6 +51,8 @@ pub struct HostPolicy {
     pub open_ranges: BTreeSet<OpenRange>,
     pub lans: BTreeMap<Ipv4Prefix, Lan>,
     pub has_ipv6: bool,
+    /// The proxy connects to guests from this host.
+    pub has_proxy: bool,
 }
 
 pub fn is_uplink(name: &str) -> bool {
@@ -213,6 +216,17 @@ pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Tabl
     rules.rule("forward", vec![established(), accept()]);
     exposed_ports(&mut rules, policy);
     routed_addresses(&mut rules, policy);
+    if policy.has_proxy {
+        rules.rule(
+            "input",
+            vec![
+                from_link(UPLINK_PATTERN),
+                within("daddr", PROXY),
+                direction("reply"),
+                accept(),
+            ],
+        );
+    }
     let inward = concat(vec![meta("oifname"), payload("ip", "daddr")]);
     rules.rule(
         "forward",

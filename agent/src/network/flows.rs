@@ -6,8 +6,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use nube_types::net::{Ipv4Prefix, TRANSIT};
+use serde_json::json;
 
 use super::firewall::UPLINK_PREFIX;
+use super::published::{self, ALIASES};
+use super::rules;
 use super::spec::outside::Nat;
 use super::spec::{ElasticTarget, LoadBalancerSpec, NetworkSpec, Protocol};
 use crate::host::conntrack::{self, Flow, TCP, UDP};
@@ -29,6 +32,8 @@ pub struct Translations {
     own: Option<Ipv4Addr>,
     /// The guests reach the internet from other addresses than their own.
     translates_sources: bool,
+    /// The guests of published names, by the lower half of their aliases.
+    aliases: BTreeMap<u16, Ipv4Addr>,
 }
 
 /// Returns the targets that open flows may go on reaching. A draining target keeps its TCP
@@ -55,6 +60,13 @@ impl Translations {
             translates_sources: spec.internet_gateway && spec.outside.ways.lan.is_none(),
             ..Self::default()
         };
+        if spec.outside.ways.proxy == own {
+            translations.aliases.extend(
+                published::aliases(spec)
+                    .into_iter()
+                    .map(|(guest, number)| (number, guest)),
+            );
+        }
         for balancer in spec.load_balancers.values() {
             translations.add_balancer(spec, balancer, balancer.address);
         }
@@ -141,6 +153,9 @@ impl Translations {
         if let Some((guest, _)) = self.elastic.get(&destination) {
             return new_destination != *guest;
         }
+        if ALIASES.has(destination) && new_destination != destination {
+            return self.aliases.get(&(destination.to_bits() as u16)) != Some(&new_destination);
+        }
         // No rule translates this destination any more.
         if new_destination != destination {
             return true;
@@ -180,6 +195,42 @@ impl Translations {
             .get(&new_source)
             .is_some_and(|(holder, _)| *holder == guest)
     }
+}
+
+/// Returns the flows that follow a guest to its next host. It runs in the network's namespace.
+pub fn following(guest_addresses: &[IpAddr]) -> io::Result<Vec<Flow>> {
+    let mut flows = conntrack::read()?;
+    flows.retain(|flow| flow.follows(guest_addresses));
+    // A flow that the guest has opened is translated on the guest's own host, wherever that is.
+    let is_inbound =
+        |flow: &Flow| flow.is_redirected() && !guest_addresses.contains(&flow.original[0].0);
+    if !flows.iter().any(is_inbound) {
+        return Ok(flows);
+    }
+    let balancers = balancer_addresses()?;
+    Ok(flows
+        .into_iter()
+        .map(|flow| {
+            if is_inbound(&flow) {
+                flow.past_its_edge(&balancers)
+            } else {
+                flow
+            }
+        })
+        .collect())
+}
+
+/// Reads the addresses of all balancers from the current namespace's rules.
+fn balancer_addresses() -> io::Result<Vec<IpAddr>> {
+    let set = json!({ "family": "inet", "table": rules::TABLE, "name": "balancers" });
+    let answer = crate::host::nft::query(&json!({ "nftables": [{ "list": { "set": set } }] }))?;
+    let elements = answer
+        .iter()
+        .filter_map(|entry| entry["set"]["elem"].as_array())
+        .flatten();
+    Ok(elements
+        .filter_map(|address| address.as_str()?.parse().ok())
+        .collect())
 }
 
 #[cfg(test)]

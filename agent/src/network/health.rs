@@ -1,5 +1,5 @@
-//! TCP health checks of load balancer targets. Each host checks its own targets, from inside their
-//! network.
+//! Health checks of load balancer targets, by TCP or HTTP. Each host checks its own targets, from
+//! inside their network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_proto::agent::v1::{HealthReport, TargetHealth};
+use nube_types::net::RESOLVER;
 use nube_types::{InstanceId, LoadBalancerId, PlacementEpoch};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -33,6 +35,8 @@ pub struct Check {
     pub epoch: PlacementEpoch,
     pub source: Ipv4Addr,
     pub target: SocketAddrV4,
+    /// The path to request. If it is empty, a connection is enough.
+    pub path: String,
     pub interval_ms: u32,
     /// Consecutive equal results that change the verdict.
     pub threshold: u8,
@@ -203,7 +207,13 @@ pub fn checks(
             let check = Check {
                 namespace: namespace.clone(),
                 epoch: port.epoch,
-                source: subnet.gateway,
+                // Requests from a service's address do not keep a guest awake.
+                source: if balancer.health_path.is_empty() {
+                    subnet.gateway
+                } else {
+                    RESOLVER
+                },
+                path: balancer.health_path.clone(),
                 target: SocketAddrV4::new(port.address, balancer.health_port),
                 interval_ms: balancer.health_interval_ms,
                 threshold: balancer.health_threshold,
@@ -243,7 +253,7 @@ async fn probe_repeatedly(key: Key, check: Check, answers: mpsc::Sender<Answer>)
     }
 }
 
-/// Opens a TCP connection from the subnet's gateway to the target's health port.
+/// Connects to the target's health port, and requests the check's path if it has one.
 async fn connect(check: &Check) -> io::Result<()> {
     let make = || -> io::Result<OwnedFd> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -258,10 +268,46 @@ async fn connect(check: &Check) -> io::Result<()> {
     // A socket stays in the namespace that it was made in.
     let socket = TcpSocket::from_std_stream(check.namespace.run(make).await?.into());
     socket.bind(SocketAddr::V4(SocketAddrV4::new(check.source, 0)))?;
-    socket
-        .connect(SocketAddr::V4(check.target))
+    let stream = socket.connect(SocketAddr::V4(check.target)).await?;
+    match check.path.as_str() {
+        "" => Ok(()),
+        path => request(stream, check.target, path).await,
+    }
+}
+
+/// Succeeds if the answer to a GET has a status from 200 to 399.
+async fn request(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    target: SocketAddrV4,
+    path: &str,
+) -> io::Result<()> {
+    /// The rest of a longer answer is not read, and its connection is reset.
+    const ANSWER_BYTES_MAX: u64 = 64 << 10;
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: nube-health-check\r\nConnection: close\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await?;
+    let mut start = [0; b"HTTP/1.1 200".len()];
+    let not_http = || io::Error::other("the answer is not HTTP");
+    stream
+        .read_exact(&mut start)
         .await
-        .map(|_| ())
+        .map_err(|_| not_http())?;
+    let start = str::from_utf8(&start).map_err(|_| not_http())?;
+    let status = start
+        .strip_prefix("HTTP/1.")
+        .and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
+    // Reading on spares the server an error in its log. The status stands whatever follows it.
+    let mut rest = stream.take(ANSWER_BYTES_MAX);
+    let _unfinished = tokio::time::timeout(
+        Duration::from_millis(500),
+        tokio::io::copy(&mut rest, &mut tokio::io::sink()),
+    )
+    .await;
+    match status.ok_or_else(not_http)? {
+        200..400 => Ok(()),
+        status => Err(io::Error::other(format!("HTTP status {status}"))),
+    }
 }
 
 #[cfg(test)]
@@ -304,5 +350,26 @@ mod test {
         let mut verdict = Verdict::default();
         verdict.take(Err("\u{e9}".repeat(80)), 1);
         assert_eq!(verdict.reason.len(), 100);
+    }
+
+    #[tokio::test]
+    async fn only_a_good_http_status_is_healthy() -> io::Result<()> {
+        for (answer, verdict) in [
+            ("HTTP/1.1 200 OK\r\n\r\n", Ok(())),
+            ("HTTP/1.0 302 Found\r\n\r\n", Ok(())),
+            ("HTTP/1.1 503 Busy\r\n\r\n", Err("HTTP status 503")),
+            ("SSH-2.0-OpenSSH_9.2\r\n", Err("the answer is not HTTP")),
+            ("", Err("the answer is not HTTP")),
+        ] {
+            let (client, mut server) = tokio::io::duplex(1024);
+            server.write_all(answer.as_bytes()).await?;
+            server.shutdown().await?;
+            let result = request(client, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 80), "/up").await;
+            assert_eq!(
+                result.map_err(|error| error.to_string()),
+                verdict.map_err(str::to_owned)
+            );
+        }
+        Ok(())
     }
 }

@@ -293,6 +293,7 @@ fn task(
     let store = Store::open(dir.path()).expect("a store");
     let keys = OwnKeys::open(dir.path(), 0).expect("keys");
     let task = Task::new(Parts {
+        sites: watch::Sender::default(),
         networks: Arc::clone(networks),
         guests: guests.watch(),
         node: nube_types::NodeId(1),

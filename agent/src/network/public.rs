@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use nube_types::InstanceId;
 use nube_types::net::{GATEWAY_V6, IpPrefix, Ipv4Prefix, PublicPrefix};
+use nube_types::net::{PROXY_QUIET, PROXY_WAKING};
 
 use super::apply::counted;
 use super::edge::INNER_V6;
@@ -14,6 +15,7 @@ use super::elastic::{self, Announced};
 use super::firewall::HostPolicy;
 use super::kernel::Changes;
 use super::port::Networks;
+use super::published;
 use super::spec::NetworkSpec;
 use super::spec::outside::{Lan, OpenRange};
 use super::tenant::uplink_name;
@@ -37,6 +39,8 @@ pub struct HostPlan {
     ipv6: BTreeMap<IpPrefix, u32>,
     guest_mtu: u16,
     export_table: u32,
+    /// The networks whose names this host's proxy serves.
+    proxied: BTreeSet<u32>,
 }
 
 impl HostPlan {
@@ -70,6 +74,8 @@ impl HostPlan {
             self.pooled
                 .extend(port.is_pooled.then_some((*port.public.ip(), number)));
         }
+        self.proxied
+            .extend((own.is_some() && ways.proxy == own).then_some(number));
         let nats = spec.outside.nats.iter().filter(|nat| Some(nat.edge) == own);
         self.elastic.extend(nats.map(|nat| (nat.address, number)));
         let routed = ways
@@ -112,17 +118,7 @@ impl HostPlan {
     /// Returns what to announce and what to forward, without the networks that were removed
     /// meanwhile.
     fn for_devices(&self, devices: &Devices) -> (Announced, HostPolicy) {
-        // A network's end of its uplink has the address after the host's.
-        let inner = |number: &u32| {
-            devices
-                .get(&uplink_name(*number))?
-                .addresses
-                .iter()
-                .find_map(|(address, _)| match address {
-                    IpAddr::V4(outer) => Some(Ipv4Addr::from_bits(outer.to_bits() + 1)),
-                    IpAddr::V6(_) => None,
-                })
-        };
+        let inner = |number: &u32| inner_address(devices.get(&uplink_name(*number))?);
         let mut announced = Announced::default();
         for (address, number) in self.elastic.iter().chain(&self.pooled) {
             if let Some(inner) = inner(number) {
@@ -153,8 +149,24 @@ impl HostPlan {
             open_ranges: self.open_ranges.clone(),
             lans: self.lans.clone(),
             has_ipv6: !self.ipv6.is_empty(),
+            has_proxy: !self.proxied.is_empty(),
         };
         (announced, policy)
+    }
+
+    /// Returns the routes by which the proxy reaches its targets' aliases.
+    fn proxy_routes(&self, devices: &Devices) -> Vec<Route> {
+        let uplinks = self
+            .proxied
+            .iter()
+            .filter_map(|number| devices.get(&uplink_name(*number)));
+        Vec::from_iter(uplinks.filter_map(|uplink| {
+            let inner = inner_address(uplink)?;
+            Some(Route {
+                to: published::alias_range(inner).into(),
+                ..Route::default_via(MAIN, inner, uplink.index)
+            })
+        }))
     }
 
     /// Installs the routes for IPv6, LANs and the routing daemon. Returns the number of changes.
@@ -187,6 +199,9 @@ impl HostPlan {
                 ..Route::default_via(MAIN, INNER_V6, uplink.index)
             });
         }
+        set_proxy_addresses(&links, !self.proxied.is_empty()).await?;
+        routing.routes.extend(self.proxy_routes(devices));
+
         // Each LAN has a routing table, numbered by the first address of its guests' range.
         for (range, lan) in &self.lans {
             let Some(device) = devices.get(&lan.interface).filter(|device| device.is_up) else {
@@ -226,6 +241,32 @@ impl HostPlan {
 
 /// The host's devices, by name.
 type Devices = BTreeMap<String, Device>;
+
+/// Returns a network's end of its uplink, which has the address after the host's.
+fn inner_address(uplink: &Device) -> Option<Ipv4Addr> {
+    uplink
+        .addresses
+        .iter()
+        .find_map(|(address, _)| match address {
+            IpAddr::V4(outer) => Some(Ipv4Addr::from_bits(outer.to_bits() + 1)),
+            IpAddr::V6(_) => None,
+        })
+}
+
+/// Gives the current namespace the addresses from which the proxy connects, or removes them.
+pub async fn set_proxy_addresses(links: &Links, are_wanted: bool) -> io::Result<()> {
+    let loopback = links.require("lo").await?;
+    for address in [PROXY_WAKING, PROXY_QUIET] {
+        if are_wanted {
+            links.address(loopback, address, 32).await?;
+        } else {
+            let mut add = links.handle().address().add(loopback, address.into(), 32);
+            let delete = links.handle().address().del(add.message_mut().clone());
+            super::kernel::unless_absent(delete.execute().await)?;
+        }
+    }
+    Ok(())
+}
 
 /// A device with a smaller MTU has no IPv6 settings.
 const IPV6_MTU_MIN: u32 = 1280;

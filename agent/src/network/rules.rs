@@ -16,12 +16,15 @@
 
 mod acl;
 pub mod balance;
+mod client;
 pub mod filter;
+pub mod groups;
 pub mod limit;
 pub mod meter;
 pub mod nat;
 pub mod outside;
 pub mod overlay;
+mod proxy;
 pub mod spoof;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,6 +112,7 @@ fn render(policy: &Policy<'_>, generation: u32) -> Rules {
     filter::forward(&mut rules, policy, generation);
     nat::chains(&mut rules, policy);
     outside::translate(&mut rules, policy);
+    proxy::translate(&mut rules, policy);
     outside::steer(&mut rules, policy);
     outside::clamp(&mut rules);
     acl::chain(&mut rules, policy);

@@ -113,6 +113,8 @@ pub struct NetworkPortSpec {
     pub metadata_without_token: bool,
     /// 0 for the default.
     pub metadata_hop_limit: u8,
+    /// The clients of its published names that may wake it. It is empty for all.
+    pub wake_sources: Vec<IpPrefix>,
 }
 
 impl NetworkPortSpec {
@@ -192,6 +194,13 @@ pub struct LoadBalancerSpec {
     pub health_interval_ms: u32,
     /// Consecutive equal results after which a target becomes healthy or unhealthy.
     pub health_threshold: u8,
+    /// If it is not empty, the check is an HTTP request for this path.
+    pub health_path: String,
+    pub keeps_client_address: bool,
+    /// This is set as well if the client's address is kept.
+    pub applies_security_groups: bool,
+    /// The host that announces its public address, even without a target.
+    pub edge: Option<Ipv4Addr>,
 }
 
 /// `wire` has the network's settings, and those of the `changed` ports that still exist. The other
@@ -223,6 +232,11 @@ pub fn network(
     for address in &wire.addresses {
         public.extend([elastic(address, &ports, &load_balancers)?]);
     }
+    let mut outside = outside::check(wire.outside.as_ref().unwrap_or(&Default::default()))?;
+    outside
+        .ways
+        .edges
+        .extend(load_balancers.values().filter_map(|balancer| balancer.edge));
     Ok(NetworkSpec {
         id: id("network_id", &wire.network_id)?,
         number: number
@@ -236,7 +250,7 @@ pub fn network(
         ports,
         groups,
         elastic: public,
-        outside: outside::check(wire.outside.as_ref().unwrap_or(&Default::default()))?,
+        outside,
         load_balancers,
     })
 }
@@ -421,6 +435,11 @@ fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
         metadata_without_token: wire.metadata_without_token,
         metadata_hop_limit: wire.metadata_hop_limit.try_into().unwrap_or_default(),
         image: wire.image_id.parse().ok(),
+        wake_sources: wire
+            .wake_sources
+            .iter()
+            .map(|range| address("wake_sources", range))
+            .collect::<Result<_, _>>()?,
         groups,
     })
 }

@@ -26,6 +26,7 @@ use super::hosts::Hosts;
 use super::kernel::Changes;
 use super::meter::Owners;
 use super::public::HostPlan;
+use super::published::{Served, Sites};
 use super::spec::NetworkSpec;
 use super::store::Store;
 use super::update::{Installed, Version};
@@ -68,6 +69,8 @@ pub struct Parts {
     pub hello: watch::Sender<Hello>,
     pub traffic_report: Duration,
     pub services: Services,
+    /// The proxy's sites. They are `None` until the networks are known.
+    pub sites: watch::Sender<Option<Sites>>,
 }
 
 /// The inputs that a network was last configured from.
@@ -93,6 +96,7 @@ pub struct Task {
     /// The networks that are kept because this host is their edge.
     held: Option<BTreeSet<u32>>,
     health: Health,
+    proxied: Served,
     answers: mpsc::Receiver<health::Answer>,
     changed: Changes,
     /// Why the last pass was incomplete.
@@ -119,6 +123,7 @@ impl Task {
             host: None,
             held: None,
             health: Health::new(sender),
+            proxied: Served::default(),
             answers,
             changed: Changes::new(),
             failure: None,
@@ -275,6 +280,7 @@ impl Task {
             }
         }
         self.check_targets(&by_number);
+        self.report_sites();
         is_complete
     }
 
@@ -421,6 +427,11 @@ impl Task {
             && let Err(error) = networks.meter().ensure(&namespace, number, owners).await
         {
             return self.done("count a network's traffic", Err(error));
+        }
+        if let Some((spec, installed)) = configured.spec.as_ref().zip(configured.installed.as_ref())
+        {
+            self.proxied
+                .update(spec, self.parts.hosts.own(), installed.uplink());
         }
         if let Some(spec) = configured.spec.clone() {
             let port = |(instance, guest): (&InstanceId, &Guest)| {

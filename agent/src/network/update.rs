@@ -14,7 +14,7 @@ use super::kernel::{self, Changes};
 use super::plan::{self, Plan};
 use super::port::Networks;
 use super::rules::limit::Limits;
-use super::rules::{self, Policy, filter, overlay};
+use super::rules::{self, Policy, groups, overlay};
 use super::spec::{self, NetworkPortSpec, NetworkSpec, PortChange};
 use super::tenant::tap_name;
 use crate::guest::PortSpec;
@@ -48,9 +48,9 @@ impl Installed {
     /// Also returns the whole tables to install: the rules, and the overlay's sources.
     pub fn new(policy: &Policy<'_>, uplink: Ipv4Addr) -> (Self, Table, Option<Table>) {
         let ports = || policy.spec.ports.values();
-        let named = filter::named(policy.spec);
+        let named = groups::named(policy.spec);
         let members: Vec<_> = ports()
-            .flat_map(|port| filter::members(&named, port))
+            .flat_map(|port| groups::members(&named, port))
             .collect();
         let (rules, whole) = Filled::new(rules::table(policy, rand::random()), &members);
         let mut hosts = BTreeMap::new();
@@ -81,6 +81,11 @@ impl Installed {
 
     fn own(&self) -> Option<Ipv4Addr> {
         self.sources.as_ref().map(|(own, _)| *own)
+    }
+
+    /// Returns the host's address on the network's uplink.
+    pub fn uplink(&self) -> Ipv4Addr {
+        self.uplink
     }
 
     /// Whether the kernel still has the tables that were installed.
@@ -121,8 +126,8 @@ impl Installed {
         ports: &[PortChange<'_>],
         HostChanges { gone, new }: &HostChanges,
     ) -> Option<(Vec<Value>, bool)> {
-        let named = filter::named(after.spec);
-        let (removed, added) = elements(ports, |port| filter::members(&named, port));
+        let named = groups::named(after.spec);
+        let (removed, added) = elements(ports, |port| groups::members(&named, port));
         let settings = |spec: &NetworkSpec| NetworkSpec {
             ports: spec::Ports::new(),
             ..spec.clone()

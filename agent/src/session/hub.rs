@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nube_proto::agent::v1::ProxySettings;
 use nube_proto::agent::v1::controller_message::Message;
 use nube_proto::agent::v1::{
     AgentMessage, Desired, DesiredNetworks, Heartbeat, HeartbeatAck, NetworkChanges, agent_message,
@@ -65,6 +66,8 @@ pub enum HubOutput {
     Warm(Vec<GuestSpec>),
     /// For the network task.
     Networks(NetworkChanges),
+    /// For the proxy.
+    Proxy(ProxySettings),
     /// The digest of the named stream is not the leader's.
     Mismatch(&'static str),
     /// A lease from the leader, for the reconciler.
@@ -204,6 +207,8 @@ impl Hub {
                 self.obey_networks(mirror::from_complete(networks))
             }
             Message::Networks(networks) => link.networks = Some(networks),
+            // Only a leader sends it, and this host may not have chosen that leader yet.
+            Message::Proxy(settings) => self.outputs.push(HubOutput::Proxy(settings)),
             Message::WarmImages(warm) => {
                 let specs = warm.specs.into_iter().map(convert::warm);
                 // A newer controller may list an image that this agent cannot use.

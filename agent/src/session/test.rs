@@ -128,6 +128,7 @@ impl Rig {
             seen,
             to_reconciler,
             Channels {
+                proxy: watch::Sender::default(),
                 keys: watch::Sender::default(),
                 desired: mpsc::unbounded_channel().0,
                 said: mpsc::channel(1).1,

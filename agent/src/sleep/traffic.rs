@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use nube_types::net::PROXY_WAKING;
 use nube_types::net::{METADATA, METADATA_V6, RESOLVER};
 use nube_types::sleep::Policy;
 
@@ -155,6 +156,7 @@ pub fn classify(
         (TCP, _) if is_from_gateway && !has_data && has_health_checks => return None,
         _ if is_from_host || !policy.admits(from, to_port) => return None,
         (UDP, _) if from_port == NTP && is_ntp_answer(payload) => return None,
+        (TCP, _) if from == PROXY_WAKING => format!("a request by name to port {to_port}"),
         (TCP | UDP, _) => format!("traffic from {from} to port {to_port}"),
         (ICMP, ECHO_REQUEST) | (ICMP_V6, ECHO_REQUEST_V6) => format!("a ping from {from}"),
         (ICMP | ICMP_V6, _) => return None,

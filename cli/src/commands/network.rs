@@ -8,6 +8,7 @@ pub(crate) mod nat_gateway;
 pub(crate) mod network;
 pub(crate) mod path;
 pub(crate) mod prefix_list;
+pub(crate) mod published_name;
 pub(crate) mod route;
 pub(crate) mod security_group;
 pub(crate) mod subnet;

@@ -24,6 +24,7 @@ pub fn routes() -> Vec<Route> {
         billing::payment::routes,
         network::address::routes,
         network::exposed_port::routes,
+        network::published_name::routes,
         network::uplink::routes,
         site::aws::routes,
         billing::customer::routes,

@@ -120,6 +120,10 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
     let overlay = node.and_then(|node| node.facts.overlay_address);
     let size = state.instance_types.get(&instance.instance_type);
     let behavior = instance.behavior.unwrap_or_default();
+    let wake_sources = instance
+        .sleep_policy()
+        .and_then(|policy| policy.sources)
+        .unwrap_or_default();
     let port = NetworkPort {
         instance_id: instance.id.to_string(),
         name: instance.name.to_string(),
@@ -136,6 +140,7 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
         metadata_hop_limit: behavior.metadata_hop_limit.map_or(0, u32::from),
         node: instance.node.0,
         image_id: instance.image.to_string(),
+        wake_sources: wake_sources.iter().map(ToString::to_string).collect(),
         security_group_ids: security_group::ids_of(instance)
             .map(|id| id.to_string())
             .collect(),
@@ -235,6 +240,13 @@ fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {
         health_port: check.port.into(),
         health_interval_ms: check.interval_ms,
         health_threshold: check.threshold.into(),
+        health_path: balancer.options.health_path.clone(),
+        keeps_client_address: balancer.options.keeps_client_address,
+        applies_security_groups: balancer.options.applies_security_groups,
+        edge: balancer
+            .edge
+            .and_then(|node| outside::edge(state, node))
+            .unwrap_or_default(),
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod heartbeat;
 mod io;
+mod send;
 
 use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
@@ -70,6 +71,7 @@ pub struct AgentSession {
     storage: Option<StorageReport>,
     /// The digest of the images table when the list was built, and the list.
     sent_warm: ([u64; 4], WarmImages),
+    sent_proxy: Option<nube_proto::agent::v1::ProxySettings>,
     /// Sequence number of the heartbeat being confirmed, and the term in which that started.
     confirming: Option<(u64, u64)>,
     /// A newer heartbeat that waits for the next confirmation.
@@ -106,6 +108,7 @@ impl AgentSession {
             sleep: None,
             storage: None,
             sent_warm: Default::default(),
+            sent_proxy: None,
             confirming: None,
             beat: None,
         }
@@ -287,6 +290,7 @@ impl AgentSession {
         {
             self.desired = None;
             self.networks = None;
+            self.sent_proxy = None;
             // The times in a sleep report are only right while it is new. The agent sends both
             // reports again.
             if self.sleep.take().is_some() {
@@ -324,6 +328,7 @@ impl AgentSession {
             self.send_desired(controller_view.state, out);
         }
         self.send_warm_images(controller_view, out);
+        self.send_proxy(controller_view.state, out);
         if self.under_way.is_some() {
             return Ok(());
         }
@@ -447,44 +452,6 @@ impl AgentSession {
             out.push(Output::Propose(Box::new(Command::RegisterNode(
                 facts.clone(),
             ))));
-        }
-    }
-
-    /// Sent before the desired state: a guest's port passes traffic only once its rules are known.
-    fn send_networks(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
-        let ControllerView { state, cache, .. } = controller_view;
-        if !self.accepts_changes && self.networks.is_none() {
-            self.networks = Some(NetworkStream::new(state, self.node, None));
-        }
-        let next = self
-            .networks
-            .as_mut()
-            .and_then(|stream| stream.next(state, cache));
-        out.extend(next.map(Output::Down));
-    }
-
-    fn send_desired(&mut self, state: &State, out: &mut Vec<Output>) {
-        if !self.accepts_changes && self.desired.is_none() {
-            self.desired = Some(DesiredStream::new(state, self.node, None));
-        }
-        let next = self
-            .desired
-            .as_mut()
-            .and_then(|stream| stream.next(state, &self.secret));
-        out.extend(next.map(Output::Down));
-    }
-
-    fn send_warm_images(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
-        let ControllerView { state, cache, .. } = controller_view;
-        let (digest, sent) = &mut self.sent_warm;
-        if *digest == state.images.digest() {
-            return;
-        }
-        *digest = state.images.digest();
-        let warm = cache.warm_images(state);
-        if *sent != warm {
-            *sent = warm.clone();
-            out.push(Output::Down(Down::WarmImages(warm)));
         }
     }
 }

@@ -8,6 +8,7 @@ use nube_proto::agent::v1::agent_service_server::AgentService;
 use nube_proto::agent::v1::{
     AgentMessage, BlobChunk, ControllerMessage, FetchBlobRequest, StreamDown, StreamUp,
 };
+use nube_proto::agent::v1::{FetchCertificateRequest, FetchedCertificate};
 use nube_state::State;
 use nube_state::cluster::trust;
 use nube_types::NodeId;
@@ -110,6 +111,17 @@ impl AgentService for Service {
             .attach(node, request.into_inner())
             .await?;
         Ok(Response::new(ReceiverStream::new(down)))
+    }
+
+    async fn fetch_certificate(
+        &self,
+        request: Request<FetchCertificateRequest>,
+    ) -> Reply<FetchedCertificate> {
+        let (node, installation) = node_of(&request)?;
+        let state = self.context.read().await?;
+        check_current(&state, node, installation)?;
+        let name = &request.get_ref().name;
+        super::proxy::certificate(&state, &self.context.secret, node, name).map(Response::new)
     }
 
     async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Reply<Self::FetchBlobStream> {

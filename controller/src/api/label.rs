@@ -37,6 +37,11 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         }
         Kind::SecurityRule => resolve::id::<SecurityRuleId>(kind, reference)?.0,
         Kind::ExposedPort => resolve::id::<nube_types::ExposedPortId>(kind, reference)?.0,
+        Kind::PublishedName => {
+            super::network::published_name::resolve(state, project, reference)?
+                .id
+                .0
+        }
         Kind::Gateway => resolve::id::<GatewayId>(kind, reference)?.0,
         Kind::RouteTable => resolve::id::<RouteTableId>(kind, reference)?.0,
         // The backup may not be finished yet, so its ID is not looked up.

@@ -7,6 +7,7 @@ pub(crate) mod nat_gateway;
 pub mod network;
 pub mod path;
 pub(crate) mod prefix_list;
+pub(crate) mod published_name;
 pub(crate) mod route;
 pub mod security_group;
 pub mod subnet;

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 
 use nube_present::resource::network::exposed_port;
+use nube_present::resource::network::published_name;
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
 use nube_state::network::network;
@@ -14,6 +15,7 @@ use nube_state::storage::image::UserDataSupport;
 use nube_state::storage::volume;
 use nube_state::{Datasource, DiskUse, Image, Instance, Outcome, State};
 use nube_types::{ExposedPortId, ImageId, InstanceId, ProjectId};
+use nube_types::{PublishedNameId, ScalingGroupId};
 use tonic::codegen::http::{HeaderMap, Response};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -164,6 +166,9 @@ fn if_unreachable(state: &State, instance: &Instance) {
     for port in &shown.exposed_ports {
         if_blocked(state, instance.project, port);
     }
+    for published in &shown.published_names {
+        if_name_is_blocked(state, instance.project, published);
+    }
 }
 
 pub fn review_exposed_port(_: &v1::ExposePortRequest, applied: &Applied<'_>) {
@@ -176,6 +181,57 @@ pub fn review_exposed_port(_: &v1::ExposePortRequest, applied: &Applied<'_>) {
             port.project,
             &convert::uplink::exposed_port(state, port),
         );
+    }
+}
+
+pub fn review_published_name(_: &v1::PublishNameRequest, applied: &Applied<'_>) {
+    let state = applied.state;
+    if let Outcome::Made(id) = applied.outcome
+        && let Some(published) = state.published_names.get(&PublishedNameId(*id))
+    {
+        let shown = convert::published_name::published_name(state, published);
+        if_name_is_blocked(state, published.project, &shown);
+        if shown.custom && shown.url.starts_with("http:") {
+            add(
+                "your own domain is served as plain HTTP, because the operator has not set up ACME",
+            );
+        }
+    }
+}
+
+/// Warns if the targets' security groups apply, and drop a listener's traffic from the internet.
+pub fn review_load_balancer(applied: &Applied<'_>) {
+    let Outcome::LoadBalancer(id) = applied.outcome else {
+        return;
+    };
+    let balancer = applied.state.load_balancers.get(id);
+    let Some(balancer) = balancer.filter(|balancer| balancer.options.is_filtered()) else {
+        return;
+    };
+    for listener in &balancer.listeners {
+        let request = v1::ExplainPathRequest {
+            from: "internet".to_owned(),
+            to: id.to_string(),
+            protocol: convert::protocol_word(listener.protocol).to_owned(),
+            port: listener.port.into(),
+        };
+        if_path_is_blocked(applied.state, applied.project, &request);
+    }
+}
+
+/// A member counts as healthy while its VM runs, even if its guest has never booted.
+pub fn if_rollout_is_unchecked(applied: &Applied<'_>) {
+    if let Outcome::Made(id) = applied.outcome
+        && let Some(group) = applied.state.scaling_groups.get(&ScalingGroupId(*id))
+        && group.counts.outdated > 0
+        && group.load_balancer.is_none()
+        && group.policy.ready_port.is_none()
+    {
+        add(format!(
+            "nothing checks that the new members work before the old ones are deleted; `cloudctl \
+             scaling-group update {} --ready-port PORT` adds a check",
+            group.name
+        ));
     }
 }
 
@@ -204,8 +260,20 @@ fn if_unroutable(state: &State, instance: &Instance, shown: &v1::Instance) {
 }
 
 fn if_blocked(state: &State, project: ProjectId, port: &v1::ExposedPort) {
+    if_path_is_blocked(state, project, &exposed_port::path_from_internet(port));
+}
+
+fn if_name_is_blocked(state: &State, project: ProjectId, published: &v1::PublishedName) {
+    if_path_is_blocked(
+        state,
+        project,
+        &published_name::path_from_internet(published),
+    );
+}
+
+fn if_path_is_blocked(state: &State, project: ProjectId, request: &v1::ExplainPathRequest) {
     // A target that has no path yet, such as a balancer without members, is not blocked.
-    if let Ok(path) = path::explain(state, project, &exposed_port::path_from_internet(port))
+    if let Ok(path) = path::explain(state, project, request)
         && exposed_port::is_blocked(&path)
     {
         add(path.summary);

@@ -184,6 +184,16 @@ impl Secret {
         hex::encode(self.derive("digest", format!("{purpose} {text}").as_bytes()))
     }
 
+    /// Returns the name and the value of the TXT record that proves a domain to be a project's.
+    pub fn domain_proof(&self, project: ProjectId, domain: &str) -> (String, String) {
+        const DIGITS: usize = 32;
+        let digest = self.digest("domain", &format!("{project} {domain}"));
+        (
+            format!("_nube.{domain}"),
+            format!("nube-{}", &digest[..DIGITS]),
+        )
+    }
+
     /// Identifies the secret, and so a cluster and all that were restored from it.
     pub fn fingerprint(&self) -> String {
         hex::encode(&self.derive("fingerprint", b"")[..8])

@@ -3,6 +3,7 @@
 
 mod late;
 mod names;
+mod stored;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tonic::transport::Channel;
 
 use self::late::LateAgents;
 pub use self::names::{FromAcme, certified};
+pub use self::stored::stored;
 use crate::config::Config;
 
 /// The ALPN name of HTTP/1.1, which only the console offers.

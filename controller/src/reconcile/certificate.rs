@@ -1,36 +1,24 @@
 //! Orders and renews the site's certificate through ACME. The challenge is TLS-ALPN-01, which needs
 //! no port besides the console's. It goes through the log, so that any controller can answer it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use http_body_util::BodyExt;
-use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, ExternalAccountKey,
-    HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
-};
+use instant_acme::{Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder};
 use nube_state::cluster::version;
 use nube_state::site::site::{self, OrderStep, RecordOrder, Site};
 use nube_state::{Command, Outcome, State};
 use reqwest::Url;
 
+use super::acme::{self, ORDER_MAX, RetryAfter};
 use super::delivery::Queue;
 use super::{leading_term, propose};
 use crate::context::{Context, SharedContext};
-use crate::outbound;
 use crate::wire::convert;
 
-const ORDER_MAX: Duration = Duration::from_secs(180);
 /// The time that followers get to apply a challenge and to open their port.
 const SPREAD: Duration = Duration::from_secs(2);
-/// The longest rate limit of Let's Encrypt. A longer wait could let the certificate expire.
-const WAIT_SECONDS_MAX: u64 = 7 * 86_400;
 
 pub struct Orders;
 
@@ -97,13 +85,7 @@ async fn account(
     site: &Site,
     retry_after: &RetryAfter,
 ) -> anyhow::Result<Account> {
-    let client = outbound::client(&Url::parse(&site.acme)?, None)
-        .await
-        .map_err(anyhow::Error::msg)?;
-    let builder = Account::builder_with_http(Box::new(Http {
-        client,
-        retry_after: Arc::clone(retry_after),
-    }));
+    let builder = acme::builder(&site.acme, retry_after).await?;
     // Register again if the last problem shows that the authority lost or deactivated the account.
     let stored = site::certificate(&context.views.now())
         .filter(|certificate| {
@@ -113,46 +95,12 @@ async fn account(
         })
         .and_then(|certificate| certificate.account_sealed.clone());
     if let Some(sealed) = stored {
-        let text = context
-            .secret
-            .open_text(&sealed)
-            .map_err(anyhow::Error::msg)?;
-        return Ok(builder
-            .from_credentials(serde_json::from_str(&text)?)
-            .await?);
+        return acme::open(context, builder, &sealed).await;
     }
-    let new = NewAccount {
-        contact: &[],
-        terms_of_service_agreed: true,
-        only_return_existing: false,
-    };
-    let binding = site
-        .acme_binding
-        .as_ref()
-        .map(|binding| external_key(context, binding))
-        .transpose()?;
-    let (account, credentials) = builder
-        .create(&new, site.acme.clone(), binding.as_ref())
-        .await?;
-    let sealed = context
-        .secret
-        .seal_text(&serde_json::to_string(&credentials)?);
+    let (account, sealed) =
+        acme::register(context, builder, &site.acme, site.acme_binding.as_ref()).await?;
     record(context, site, OrderStep::Registered(sealed)).await?;
     Ok(account)
-}
-
-fn external_key(
-    context: &Context,
-    binding: &site::AcmeBinding,
-) -> anyhow::Result<ExternalAccountKey> {
-    let encoded = context
-        .secret
-        .open_text(&binding.hmac_key_sealed)
-        .map_err(anyhow::Error::msg)?;
-    Ok(ExternalAccountKey::new(
-        binding.key_id.clone(),
-        &URL_SAFE_NO_PAD.decode(encoded)?,
-    ))
 }
 
 /// Runs one order to its end, and returns the step that stores the certificate and its sealed key.
@@ -186,110 +134,9 @@ async fn order(
         }
     }
 
-    // Wait for the validation. If it fails, the challenge has the cause.
-    let retry_policy = RetryPolicy::new().timeout(ORDER_MAX / 2);
-    let failed = || {
-        format!("the authority could not validate {name}, whose port 443 must lead to a controller")
-    };
-    if order.poll_ready(&retry_policy).await.with_context(failed)? != OrderStatus::Ready {
-        let mut authorizations = order.authorizations();
-        let mut authorization = authorizations.next().await.with_context(failed)??;
-        let cause = authorization
-            .refresh()
-            .await?
-            .challenges
-            .iter()
-            .find_map(|challenge| challenge.error.as_ref());
-        anyhow::bail!("{}: {}", failed(), convert::id_or_empty(cause));
-    }
-
-    // Fetch the certificate, and check that TLS can use it before it is stored.
-    let key = order.finalize().await?;
-    let chain = order.poll_certificate(&retry_policy).await?;
-    crate::auth::tls::certified(&chain, &key)?;
+    let failed = format!(
+        "the authority could not validate {name}, whose port 443 must lead to a controller"
+    );
+    let (chain, key) = acme::finish(&mut order, &failed).await?;
     Ok(OrderStep::Issued(chain, context.secret.seal_text(&key)))
-}
-
-/// The ACME library's HTTP client. The library's own would be a second HTTP stack.
-struct Http {
-    client: reqwest::Client,
-    retry_after: RetryAfter,
-}
-
-/// The seconds that the authority's last refusal asked to wait, or 0. The library drops them.
-type RetryAfter = Arc<AtomicU32>;
-
-/// Parses `Retry-After`, which is a number of seconds or a date, up to `WAIT_SECONDS_MAX`.
-fn seconds_to_wait(headers: &http::HeaderMap, now: SystemTime) -> Option<u32> {
-    let value = headers
-        .get(http::header::RETRY_AFTER)?
-        .to_str()
-        .ok()?
-        .trim();
-    let seconds = match value.parse() {
-        Ok(seconds) => seconds,
-        Err(_) => httpdate::parse_http_date(value)
-            .ok()?
-            .duration_since(now)
-            .ok()?
-            .as_secs(),
-    };
-    u32::try_from(seconds.min(WAIT_SECONDS_MAX)).ok()
-}
-
-impl HttpClient for Http {
-    fn request(
-        &self,
-        request: http::Request<BodyWrapper<Bytes>>,
-    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let client = self.client.clone();
-        let retry_after = Arc::clone(&self.retry_after);
-        let (head, body) = request.into_parts();
-        let failed = |cause: String| instant_acme::Error::Other(cause.into());
-        Box::pin(async move {
-            let body = body
-                .collect()
-                .await
-                .map_err(|error| failed(error.to_string()))?
-                .to_bytes();
-            let request = client
-                .request(head.method, head.uri.to_string())
-                .headers(head.headers)
-                .body(body);
-            let response = request
-                .send()
-                .await
-                .map_err(outbound::cause)
-                .map_err(failed)?;
-            if !response.status().is_success() {
-                let seconds = seconds_to_wait(response.headers(), SystemTime::now());
-                retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
-            }
-            let (mut parts, ()) = http::Response::new(()).into_parts();
-            parts.status = response.status();
-            parts.headers = response.headers().clone();
-            let body = Box::new(Bytes::from(outbound::body(response).await.map_err(failed)?));
-            Ok(BytesResponse { parts, body })
-        })
-    }
-}
-
-#[cfg(test)]
-mod test {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let wait = |value: &'static str| {
-            let header = (
-                http::header::RETRY_AFTER,
-                http::HeaderValue::from_static(value),
-            );
-            seconds_to_wait(&[header].into_iter().collect(), SystemTime::UNIX_EPOCH)
-        };
-        assert_eq!(wait("10800"), Some(10_800));
-        assert_eq!(wait("Thu, 01 Jan 1970 03:00:00 GMT"), Some(10_800));
-        assert_eq!(wait("99999999999"), Some(7 * 86_400));
-        assert_eq!(wait("soon"), None);
-    }
 }

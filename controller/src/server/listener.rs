@@ -13,6 +13,7 @@
 //! and controllers.
 
 mod connection;
+mod proxied;
 
 use std::io;
 use std::net::IpAddr;
@@ -266,6 +267,9 @@ async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<G
         .alpn_protocols
         .iter()
         .any(|protocol| protocol == HTTP1);
+    if is_for_browsers {
+        proxied::take_header(&mut io).await?;
+    }
     // An HTTP request starts with its method in capitals, which no TLS record does.
     if is_for_browsers && io.peek().await?.is_ascii_uppercase() {
         io.write_all(USE_HTTPS).await?;
@@ -287,6 +291,7 @@ async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
         Err(_) => return tracing::debug!(%remote, "TLS handshake took too long"),
     };
     let (guarded, session) = stream.get_ref();
+    let remote = guarded.connection().remote();
     match session.peer_certificates().and_then(<[_]>::first) {
         // If the expiry cannot be parsed, the connection has no deadline. The verifier has already
         // accepted the certificate.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use nube_state::network::proxy;
 use nube_state::site::site::{self, Certificate};
 use reqwest::Url;
 use tokio::time::Instant;
@@ -27,6 +28,8 @@ pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
             .ok()
             .filter(|_| !site::current(&state).acme.is_empty());
         let certificate = site::certificate(&state).cloned();
+        let is_behind_proxy =
+            proxy::settings(&state).is_some_and(|proxy| proxy.console_port.is_some());
         drop(state);
         if certificate != presented {
             let name = url.as_ref().and_then(Url::host_str).unwrap_or_default();
@@ -38,7 +41,10 @@ pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
         }
 
         // Bind when the port changes, and from time to time while nothing is bound.
-        let port = url.as_ref().and_then(Url::port_or_known_default);
+        let port = url
+            .as_ref()
+            .and_then(Url::port_or_known_default)
+            .filter(|_| !is_behind_proxy);
         let should_retry = served.is_none() && tried_at.elapsed() > BIND_AGAIN;
         if let Some(limits) = limits
             && (port != tried_port || should_retry)

@@ -7,6 +7,7 @@ mod image;
 mod instance;
 pub mod invoice;
 mod network;
+pub mod published_name;
 mod reason;
 pub mod restore;
 pub mod runway;
@@ -238,6 +239,7 @@ fn quota(quota: &state::Quota) -> v1::Quota {
         images: quota.images,
         addresses: quota.addresses_max(),
         exposed_ports: quota.exposed_ports_max(),
+        names: quota.names_max(),
         image_mib: quota.image_mib_max(),
     }
 }
@@ -412,6 +414,9 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::Snapshot(record) => Object::Snapshot(snapshot(view, record)),
         Watched::Gateway(record) => Object::Gateway(gateway(view, record)),
         Watched::ExposedPort(record) => Object::ExposedPort(uplink::exposed_port(view, record)),
+        Watched::PublishedName(record) => {
+            Object::PublishedName(published_name::published_name(view, record))
+        }
         Watched::NatGateway(record) => Object::NatGateway(nat_gateway(view, record)),
         Watched::PrefixList(record) => Object::PrefixList(prefix_list(view, record)),
         Watched::LaunchTemplate(record) => Object::LaunchTemplate(launch_template(view, record)),

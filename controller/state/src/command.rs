@@ -3,6 +3,7 @@
 
 mod envelope;
 mod list;
+mod parameters;
 
 pub use envelope::{Envelope, Request};
 use list::commands;
@@ -10,6 +11,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
+use nube_types::PublishedNameId;
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
     AccessKeyId, AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId,
@@ -18,24 +20,18 @@ use nube_types::{
     SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId,
 };
 
-pub use crate::billing::account::AddCredit;
+pub use self::parameters::*;
 use crate::billing::archive::ArchiveRows;
 use crate::billing::budget::Budget;
 use crate::billing::closing::IssueInvoices;
-pub use crate::billing::invoice::credit::CreditInvoice;
-pub use crate::billing::price::ApplyPrices;
-pub use crate::billing::traffic::{InstanceTraffic, ReportTraffic};
 use crate::billing::{account, archive, budget, closing, invoice, price, traffic};
-pub use crate::cluster::adoption::{AdoptInstance, AdoptVolume, DiscardDisk};
 use crate::cluster::event::Note;
 use crate::cluster::hash_check::CheckStateHash;
 use crate::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
 use crate::cluster::member::{RegisterMembers, RemoveMember};
-pub use crate::cluster::node::command::{SetNodeLabels, SetNodeReachable};
 use crate::cluster::node::overcommit::{self, Overcommit};
 use crate::cluster::operation;
 use crate::cluster::operation::moves::begin;
-pub use crate::cluster::operation::moves::begin::{EvacuateNode, MoveInstance};
 use crate::cluster::operation::task::{self, StartTask};
 use crate::cluster::operator::RevokeOperatorCertificates;
 use crate::cluster::trust::{Ceiling, RemoveNode};
@@ -46,78 +42,36 @@ use crate::cluster::{
 use crate::cluster::{backup_schedule, maintenance, problem};
 use crate::compute::eviction::{FenceNode, ReplaceInstance};
 use crate::compute::exec::NoteExec;
-pub use crate::compute::instance::command::{
-    ChangeInstance, LaunchInstances, LaunchOptions, NewInstance, Observed, PowerAction,
-    ReportInstances,
-};
-pub use crate::compute::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
-pub use crate::compute::instance::media::ChangeMedia;
-pub use crate::compute::instance::rebuild::RebuildInstance;
 use crate::compute::instance::resize::ResizeInstance;
-pub use crate::compute::instance::update::UpdateInstance;
 use crate::compute::launch_template;
-pub use crate::compute::scaling_group::autoscale::AutoscaleGroup;
-pub use crate::compute::scaling_group::change::{
-    CreateScalingGroup, PolicyChange, UpdateScalingGroup,
-};
-pub use crate::compute::scaling_group::step::StepScalingGroup;
 use crate::compute::{eviction, exec, instance, instance_type, scaling_group};
-pub use crate::identity::access_key::CreateAccessKey;
 use crate::identity::invitation::{self, InvitationKey, Invite};
-pub use crate::identity::onboarding::OnboardProject;
 use crate::identity::person;
 use crate::identity::person::change::ChangePerson;
 use crate::identity::person::login::LogIn;
-pub use crate::identity::principal::{CreatePrincipal, SetRole};
-pub use crate::identity::project::closure::CloseProject;
-pub use crate::identity::project::command::{CreateProject, SetProjectIsolation};
 use crate::identity::session::{self, Session};
-pub use crate::identity::ssh_key::ImportSshKey;
 use crate::identity::{access_key, child, onboarding, principal, project, ssh_key};
-pub use crate::label::SetLabels;
-pub use crate::label::along::Labeled;
-pub use crate::network::address::command::{AllocateAddress, AssociateAddress};
 use crate::network::exposed_port::{self, ExposePort};
-pub use crate::network::load_balancer::command::{
-    CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
-};
-pub use crate::network::network::command::CreateNetwork;
-pub use crate::network::security_group::command::{
-    AddSecurityRule, ChangeSecurityRules, CreateSecurityGroup,
-};
-pub use crate::network::subnet::CreateSubnet;
 use crate::network::uplink;
 use crate::network::{
     address, gateway, load_balancer, network, route_table, security_group, subnet,
 };
 use crate::network::{nat_gateway, prefix_list};
+use crate::network::{proxy, published_name};
 use crate::site::aws;
 use crate::site::mail::{self, ChangeMail};
 use crate::site::site::{self, RecordOrder};
 use crate::site::webhook;
 use crate::site::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
-pub use crate::state::InitCluster;
 use crate::storage::backup::job::Files;
-pub use crate::storage::backup::job::StartBackup;
-pub use crate::storage::backup::schedule::SetBackupSchedule;
 use crate::storage::backup::{self, Origin};
-pub use crate::storage::damage::MarkFiles;
-pub use crate::storage::displaced::InspectNode;
 use crate::storage::image::Blob;
-pub use crate::storage::image::command::RegisterImage;
 use crate::storage::image::{DeleteImageVersions, OfferImage};
-pub use crate::storage::restore::StartRestore;
-pub use crate::storage::restore::place::BeginRestore;
-pub use crate::storage::restore::recovery::{ExpireLease, RecoverNode};
 use crate::storage::snapshot::CreateSnapshot;
 use crate::storage::upload::NoteUpload;
 use crate::storage::volume;
-pub use crate::storage::volume::attach::{AttachVolume, LaunchWithVolumes};
-pub use crate::storage::volume::change::{CreateVolume, UpdateVolume};
-pub use crate::storage::volume::host::ReportStorage;
 use crate::storage::{damage, displaced, restore};
 use crate::storage::{image, snapshot, upload};
-pub use crate::tick::{NodeSeen, Tick};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
 
 /// Which state an audit record is built from. A command that deletes its resource needs the state
@@ -497,4 +451,19 @@ commands! {
         => account::set_sleep_at_limit, After account::note_sleep_at_limit;
     /// Releases or stops an instance that a hard limit holds asleep, if that is due.
     187 since 3 ReviewHold { 0 id: InstanceId } => instance::sleep::hold::review;
+    /// `None` removes the domain.
+    188 since 3 SetProxy { 0 settings: Option<Box<proxy::Settings>> } => proxy::set, After proxy::note_set;
+    189 since 3 RecordProxyAccount { 0 directory: String, 1 result: proxy::Registration }
+        => proxy::record_registration;
+    190 since 3 PublishName(c: published_name::PublishName)
+        => published_name::publish, After published_name::note_publish;
+    191 since 3 UnpublishName { 0 project: ProjectId, 1 id: PublishedNameId }
+        => published_name::unpublish, Before published_name::note_unpublish;
+    192 since 3 RecordNameCheck(c: Box<published_name::check::RecordNameCheck>)
+        => published_name::check::record;
+    193 since 3 UpdateLoadBalancer(c: Box<UpdateLoadBalancer>)
+        => load_balancer::update, After load_balancer::command::note_update;
+    /// A new member's guest has answered on its group's ready port.
+    194 since 3 ConfirmMember { 0 group: ScalingGroupId, 1 instance: InstanceId }
+        => crate::compute::scaling_group::confirm_member;
 }

@@ -17,6 +17,8 @@
 //! - The *uplink* is the set of operator settings through which outside networks reach guests.
 //! - An *edge* is a host through which a public address enters the cluster (`uplink`,
 //!   `nat_gateway`).
+//! - A *published name* is a DNS name that leads to an instance or a load balancer, through the
+//!   *proxy* on one edge (`published_name`, `proxy`).
 //! - A *claim* is the address or key that a host uses on the overlay, which carries guest traffic
 //!   between hosts (`overlay`).
 //!
@@ -50,6 +52,8 @@ pub mod nat_gateway;
 pub mod network;
 pub mod overlay;
 pub mod prefix_list;
+pub mod proxy;
+pub mod published_name;
 pub mod route_table;
 pub mod security_group;
 pub mod subnet;

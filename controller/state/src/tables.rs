@@ -49,6 +49,9 @@ use crate::network::load_balancer::{LoadBalancer, TargetHealth};
 use crate::network::nat_gateway::NatGateway;
 use crate::network::network::{Network, ReleasedAddress};
 use crate::network::prefix_list::PrefixList;
+use crate::network::proxy::Proxy;
+use crate::network::published_name::PublishedName;
+use crate::network::published_name::claim::NameClaim;
 use crate::network::route_table::RouteTable;
 use crate::network::security_group::SecurityGroup;
 use crate::network::subnet::Subnet;
@@ -229,6 +232,9 @@ tables! {
     68: payments: Payment;
     69: parents: Parent;
     70: children: Child;
+    71: proxy: Proxy;
+    72: published_names: PublishedName, watched;
+    73: name_claims: NameClaim;
 }
 
 impl State {

@@ -46,6 +46,7 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
     volume::host::advance(state);
     volume::bound::delete_doomed(state);
     network::expire(state);
+    crate::network::published_name::claim::expire(state);
     request::expire(state);
     join_token::expire(state);
     image::expire(state);

@@ -82,6 +82,8 @@ enum Name {
     ScalingGroup,
     /// A class of 30 and of 300 people on simulated hosts
     Class,
+    /// Requests through a published name, and publishing among 5,000 names
+    Names,
     /// From the first packet to the first byte of a sleeping instance, compared with a plain QEMU
     Sleep,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
@@ -96,7 +98,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 25] = [
+const ALL: [Name; 26] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -116,6 +118,7 @@ const ALL: [Name; 25] = [
     Name::RemotePorts,
     Name::ScalingGroup,
     Name::Class,
+    Name::Names,
     Name::Sleep,
     Name::Billing,
     Name::Ledger,
@@ -146,6 +149,7 @@ impl Name {
             Self::RemotePorts => "remote-ports",
             Self::ScalingGroup => "scaling-group",
             Self::Class => "class",
+            Self::Names => "names",
             Self::Sleep => "sleep",
             Self::Billing => "billing",
             Self::Ledger => "ledger",
@@ -238,6 +242,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::RemotePorts,
         Name::ScalingGroup,
         Name::Class,
+        Name::Names,
         Name::Sleep,
         Name::Console,
         Name::Ec2,

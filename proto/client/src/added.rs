@@ -3,6 +3,7 @@
 
 use nube_proto::rpc::{self, Rpc};
 use nube_proto::v1;
+use nube_proto::v1::change_uplink_request::Change;
 use prost::Message;
 use tonic::Status;
 use tonic::codegen::Bytes;
@@ -18,8 +19,18 @@ pub fn field(path: &str, request: &[u8]) -> Option<Field> {
     rpc::added_field(method, request).or_else(|| match method {
         "PreviewImage" => image_field(v1::PreviewImageRequest::decode(request).ok()?.image?),
         "RegisterImage" => image_field(v1::RegisterImageRequest::decode(request).ok()?.image?),
+        "ChangeUplink" => uplink_field(&v1::ChangeUplinkRequest::decode(request).ok()?.change?),
         _ => None,
     })
+}
+
+/// The generated search does not look into a `oneof`.
+fn uplink_field(change: &Change) -> Option<Field> {
+    match change {
+        Change::SetDomain(_) => Some(("set_domain", 3)),
+        Change::RemoveDomain(_) => Some(("remove_domain", 3)),
+        _ => None,
+    }
 }
 
 /// Returns an image's field that has a new value. Being set is not enough, because an import also

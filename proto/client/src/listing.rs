@@ -34,6 +34,7 @@ fn command_for(kind: Kind) -> &'static str {
         Kind::Site => "site show",
         Kind::Mail => "mail list",
         Kind::ExposedPort => "expose",
+        Kind::PublishedName => "publish",
         Kind::Uplink => "uplink show",
         Kind::NatGateway => "nat-gateway list",
         Kind::PrefixList => "prefix-list list",

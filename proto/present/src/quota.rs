@@ -16,7 +16,7 @@ pub struct Usage {
     pub text: fn(u64) -> String,
 }
 
-pub fn usage(project: &Project) -> [Usage; 9] {
+pub fn usage(project: &Project) -> [Usage; 10] {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
     let row = |name, used, limit, text: fn(u64) -> String| Usage {
@@ -41,6 +41,7 @@ pub fn usage(project: &Project) -> [Usage; 9] {
             limit.exposed_ports,
             count,
         ),
+        row("names", used.names, limit.names, count),
     ]
 }
 

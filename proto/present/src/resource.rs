@@ -31,6 +31,7 @@ pub fn summary(object: &Object) -> (&str, Value) {
         Object::Principal(principal) => (&principal.name, principal.summary()),
         Object::Project(project) => (&project.name, project.summary()),
         Object::ExposedPort(port) => (&port.target_name, port.summary()),
+        Object::PublishedName(published) => (&published.name, published.summary()),
         Object::RouteTable(table) => (&table.id, table.summary()),
         Object::ScalingGroup(group) => (&group.name, group.summary()),
         Object::SecurityGroup(group) => (&group.name, group.summary()),

@@ -31,6 +31,7 @@ mod measurement;
 mod memory;
 mod migration;
 mod mutations;
+mod names;
 mod network;
 mod remote_ports;
 mod scale;
@@ -84,6 +85,8 @@ enum Part {
     RemotePorts,
     ScalingGroup,
     Class,
+    /// Requests through a published name against HAProxy set up by hand, and publishing among many
+    Names,
     Billing,
     Ledger,
     Console,
@@ -117,6 +120,7 @@ fn main() -> anyhow::Result<()> {
         Part::RemotePorts => runtime.block_on(remote_ports::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Class => class::run(args.quick)?,
+        Part::Names => names::run(args.quick)?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
         Part::Ledger => runtime.block_on(billing::growth::run(billing::last_month()?))?,
         Part::Console => runtime.block_on(console::run(args.quick))?,

@@ -67,6 +67,11 @@ impl Process {
         self.signal(rustix::process::Signal::CONT)
     }
 
+    /// Sends SIGINT.
+    pub fn interrupt(&self) -> anyhow::Result<()> {
+        self.signal(rustix::process::Signal::INT)
+    }
+
     /// Sends SIGTERM.
     pub fn terminate(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::TERM)

@@ -5,6 +5,7 @@ pub mod billing;
 mod children;
 mod draw;
 pub mod groups;
+mod names;
 pub mod networks;
 pub mod ops;
 pub mod restores;

@@ -22,6 +22,21 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
     test.finish()
 }
 
+#[test]
+#[ignore = "suite stock"]
+fn debian_12_publishes_a_name_on_port_443() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut debian_12(&mut test)?;
+    test.require("guide: the first instances", host, guide::first_instances)?;
+    test.require("an outside", host, outside::start)?;
+    test.check(
+        "name and console",
+        host,
+        uplink::name_and_console_share_port_443,
+    );
+    test.finish()
+}
+
 /// One host serves all these checks, because its boot, the installation and the first guests cost
 /// more than most of them.
 #[test]

@@ -20,6 +20,7 @@ const TOP_LEVEL: [&str; 8] = [
 const AGENT_LAYERS: &[&[&str]] = &[
     &["lib", "main", "program"],
     &["args", "run", "halt", "health", "exporter"],
+    &["proxy"],
     &[
         "session",
         "reconciler",

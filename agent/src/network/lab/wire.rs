@@ -128,6 +128,10 @@ pub fn balancer(targets: &[(InstanceId, bool)]) -> DesiredLoadBalancer {
         takes_new: *takes_new,
     };
     DesiredLoadBalancer {
+        health_path: String::new(),
+        keeps_client_address: false,
+        applies_security_groups: false,
+        edge: String::new(),
         load_balancer_id: LoadBalancerId(1).to_string(),
         address: "10.0.0.200".to_owned(),
         listeners: vec![DesiredListener {

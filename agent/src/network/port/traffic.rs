@@ -175,6 +175,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
     let rules = vec![rule(1, false, all), rule(2, true, Peer::Group(group))];
     let of = |(instance, port): &(InstanceId, PortSpec)| {
         let known = NetworkPortSpec {
+            wake_sources: Vec::new(),
             name: Name::new(&format!("g{}", instance.0)).expect("a name"),
             address: port.address,
             address_v6: port.address_v6,

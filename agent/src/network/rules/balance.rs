@@ -1,16 +1,16 @@
 //! Rules for load balancers: DNAT to a target, and acceptance of the translated flows. Targets need
-//! no security group rule for them.
+//! no security group rule for them, unless the load balancer applies their groups.
 
 use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
 use super::super::spec::{ElasticTarget, ListenerSpec, LoadBalancerSpec, Protocol};
-use super::{Policy, TAP_PATTERN};
+use super::{Policy, TAP_PATTERN, client, groups, outside};
 use crate::host::nft::Rules;
 use crate::host::nft::word::{
-    accept, back, between, concat, differs, drop, first_destination, from_link, goto, lookup,
-    matches, meta, payload, text, to_link, translated,
+    accept, any_of, back, between, concat, differs, drop, first_destination, from_link, goto,
+    lookup, matches, meta, payload, text, to_link, translated,
 };
 
 /// The chain that gives a balanced flow this host's address.
@@ -89,7 +89,7 @@ pub(super) fn sets(rules: &mut Rules, policy: &Policy<'_>) {
 }
 
 /// Adds the chain that accepts the original direction of balanced flows.
-pub(super) fn first(rules: &mut Rules, mark: &Value) {
+pub(super) fn first(rules: &mut Rules, policy: &Policy<'_>, mark: &Value) {
     let chain = "balanced_first";
     rules.chain(chain);
     let flow = flow("daddr", "dport");
@@ -97,18 +97,37 @@ pub(super) fn first(rules: &mut Rules, mark: &Value) {
     // The client's egress rules still apply.
     let egress_rules = json!({ "vmap": { "key": meta("iifname"), "data": "@leaving" } });
     rules.rule(chain, vec![from_link(TAP_PATTERN), egress_rules]);
+    apply_groups(rules, chain, policy, false);
     rules.rule(chain, vec![mark.clone(), accept()]);
 }
 
 /// Adds the chain that accepts the replies of balanced flows.
-pub(super) fn answer(rules: &mut Rules, mark: &Value) {
+pub(super) fn answer(rules: &mut Rules, policy: &Policy<'_>, mark: &Value) {
     let chain = "balanced_answer";
     rules.chain(chain);
     let flow = flow("saddr", "sport");
     rules.rule(chain, vec![differs(flow, json!("@balanced")), back()]);
     let egress_rules = json!({ "vmap": { "key": meta("oifname"), "data": "@left" } });
     rules.rule(chain, vec![to_link(TAP_PATTERN), egress_rules]);
+    apply_groups(rules, chain, policy, true);
     rules.rule(chain, vec![mark.clone(), accept()]);
+}
+
+/// Sends the flows of the balancers that apply security groups through their targets' rules.
+fn apply_groups(rules: &mut Rules, chain: &str, policy: &Policy<'_>, is_reply: bool) {
+    for (addresses, balancer) in all(policy) {
+        if let Some(check) = groups::check_target(policy, balancer, is_reply) {
+            let to_balancer = matches(
+                first_destination(),
+                any_of(addresses.iter().map(text).collect()),
+            );
+            rules.rule(
+                chain,
+                [vec![to_balancer.clone()], outside::drop_forged()].concat(),
+            );
+            rules.rule(chain, vec![to_balancer, check]);
+        }
+    }
 }
 
 /// Returns the key of the set `balanced`. The arguments name the target's address and port fields.
@@ -186,6 +205,7 @@ pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
 pub(super) fn hide_client(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let gateway = policy.spec.subnets.first().map(|subnet| subnet.gateway);
     if let Some(host_address) = policy.transit().or(gateway) {
+        client::keep(rules, chain, policy);
         let to_balancer = matches(first_destination(), json!("@balancers"));
         rules.rule(chain, vec![translated(), to_balancer, goto(HIDE)]);
         rules.chain(HIDE);

@@ -7,18 +7,18 @@
 
 use std::net::Ipv4Addr;
 
-use nube_types::net::{IpPrefix, TRANSIT, network_prefix_v6};
+use nube_types::net::{IpPrefix, PROXY, TRANSIT, network_prefix_v6};
 use serde_json::{Value, json};
 
-use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance};
+use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance, client, groups};
 use crate::host::nft::Rules;
 use crate::host::nft::word::{
     accept, any_of, assign, back, concat, differs, direction, drop, first_destination, from_link,
     goto, lookup, matches, meta, payload, prefix, text, to_link, within,
 };
 use crate::network::firewall::UPLINK_PREFIX;
-use crate::network::spec::LoadBalancerSpec;
 use crate::network::spec::outside::Forwarded;
+use crate::network::spec::{ListenerSpec, LoadBalancerSpec};
 
 /// The mark of a packet that an edge has forwarded to this host.
 pub const FROM_EDGE: u32 = 1;
@@ -33,8 +33,11 @@ pub(super) fn marked(mark: u32) -> Value {
     matches(meta("mark"), json!(mark))
 }
 
-/// Returns the balancer that a port leads to, with its targets' port.
-fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalancerSpec, u16)> {
+/// Returns the balancer that a port leads to, with its listener.
+fn balancer<'a>(
+    policy: &Policy<'a>,
+    port: &Forwarded,
+) -> Option<(&'a LoadBalancerSpec, &'a ListenerSpec)> {
     let balancer = policy
         .spec
         .load_balancers
@@ -44,7 +47,7 @@ fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalanc
     let listener = listeners.find(|listener| {
         (balance::protocol_name(listener), listener.port) == (port.protocol, port.target.port())
     })?;
-    Some((balancer, listener.target_port))
+    Some((balancer, listener))
 }
 
 /// Matches a port's flows at its edge, in both directions.
@@ -71,9 +74,15 @@ pub(super) fn translate(rules: &mut Rules, policy: &Policy<'_>) {
         .filter(|port| Some(port.edge) == policy.overlay)
     {
         let (target, target_port) = match balancer(policy, port) {
-            Some((balancer, target_port)) => {
+            Some((balancer, listener)) => {
+                if let Some(is_answered_here) = client::answered_here(policy, balancer, listener) {
+                    rules.rule(
+                        "to_postrouting",
+                        flows(port, is_answered_here.into_iter().chain([accept()])),
+                    );
+                }
                 rules.rule("to_postrouting", flows(port, [goto(balance::HIDE)]));
-                (balance::pick(policy, balancer), target_port)
+                (balance::pick(policy, balancer), listener.target_port)
             }
             None => (Some(text(port.target.ip())), port.target.port()),
         };
@@ -85,7 +94,7 @@ pub(super) fn translate(rules: &mut Rules, policy: &Policy<'_>) {
 }
 
 /// Matches packets that enter or leave through an edge. `None` is this host's own link.
-fn crosses(policy: &Policy<'_>, edge: Option<Ipv4Addr>, enters: bool) -> Value {
+pub(super) fn crosses(policy: &Policy<'_>, edge: Option<Ipv4Addr>, enters: bool) -> Value {
     match (edge.filter(|_| edge != policy.overlay), enters) {
         (None, true) => from_link(UPLINK),
         (None, false) => to_link(UPLINK),
@@ -106,33 +115,72 @@ fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Val
     } else {
         ("saddr", "sport")
     };
-    for port in &spec.outside.ports {
-        let to = |targets, target_port: u16| {
-            vec![
-                crosses(policy, Some(port.edge), is_original),
-                matches(payload("ip", address_field), targets),
-                matches(payload(port.protocol, port_field), json!(target_port)),
-            ]
-        };
-        let direct = || {
+    let to = |edge, protocol, targets, target_port: u16| {
+        vec![
+            crosses(policy, Some(edge), is_original),
+            matches(payload("ip", address_field), targets),
+            matches(payload(protocol, port_field), json!(target_port)),
+        ]
+    };
+    for ((protocol, guest), edge) in remote_reply_edges(policy) {
+        rules.rule(
+            chain,
             [
-                to(text(port.target.ip()), port.target.port()),
+                to(edge, protocol, text(guest.ip()), guest.port()),
                 vec![groups()],
             ]
-            .concat()
-        };
-        match (balancer(policy, port), Some(port.edge) == policy.overlay) {
-            (None, false) => rules.rule(chain, direct()),
-            (None, true) => rules.rule(chain, flows(port, direct())),
-            (Some((balancer, target_port)), true) if !balancer.targets.is_empty() => {
-                let targets = balancer.targets.keys().filter_map(|id| spec.ports.get(id));
-                let targets = any_of(targets.map(|target| text(target.address)).collect());
-                let then = [to(targets, target_port), vec![remember.clone(), accept()]];
-                rules.rule(&format!("balanced_{way}"), flows(port, then.concat()));
-            }
-            (Some(_), _) => {}
-        }
+            .concat(),
+        );
     }
+    for port in spec
+        .outside
+        .ports
+        .iter()
+        .filter(|port| Some(port.edge) == policy.overlay)
+    {
+        let Some((balancer, listener)) = balancer(policy, port) else {
+            let direct = to(
+                port.edge,
+                port.protocol,
+                text(port.target.ip()),
+                port.target.port(),
+            );
+            rules.rule(chain, flows(port, direct.into_iter().chain([groups()])));
+            continue;
+        };
+        if balancer.targets.is_empty() {
+            continue;
+        }
+        let targets = balancer.targets.keys().filter_map(|id| spec.ports.get(id));
+        let targets = any_of(targets.map(|target| text(target.address)).collect());
+        let balanced = flows(
+            port,
+            to(port.edge, port.protocol, targets, listener.target_port),
+        );
+        let balanced_chain = &format!("balanced_{way}");
+        if let Some(check) = groups::check_target(policy, balancer, !is_original) {
+            rules.rule(balanced_chain, [balanced.clone(), drop_forged()].concat());
+            rules.rule(balanced_chain, [balanced.clone(), vec![check]].concat());
+        }
+        rules.rule(
+            balanced_chain,
+            [balanced, vec![remember.clone(), accept()]].concat(),
+        );
+    }
+}
+
+/// Returns the services that answer through another host, each with that edge.
+fn remote_reply_edges(policy: &Policy<'_>) -> impl Iterator<Item = (client::Service, Ipv4Addr)> {
+    client::reply_edges(policy.spec)
+        .into_iter()
+        .filter(|(_, edge)| Some(*edge) != policy.overlay)
+}
+
+/// Drops packets from outside whose source is not routed there. With a guest's address, a client
+/// would count as a member of its groups.
+pub(super) fn drop_forged() -> Vec<Value> {
+    let way_back = json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } });
+    vec![from_link(UPLINK), matches(way_back, json!(false)), drop()]
 }
 
 /// Admits the flows through NAT gateways. Only the guest's side opens one.
@@ -158,13 +206,7 @@ pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember:
     let chain = &format!("outside_{way}");
     let groups = || goto(&format!("groups_{way}"));
     rules.chain(chain);
-    // Drop packets from outside whose source is not routed there. With a guest's address, a client
-    // would count as a member of its groups.
-    let way_back = json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } });
-    rules.rule(
-        chain,
-        vec![from_link(UPLINK), matches(way_back, json!(false)), drop()],
-    );
+    rules.rule(chain, drop_forged());
     admit_ports(rules, policy, way, remember);
     admit_nats(rules, policy, way);
     for subnet in spec
@@ -264,7 +306,7 @@ pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
 }
 
 /// Marks packets with the address of the remote edge that they must leave through: those of NAT
-/// gateways, those of public prefixes, and the replies of exposed ports.
+/// gateways, those of public prefixes, and the replies to the proxy and to outside clients.
 fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let spec = policy.spec;
     let ways = &spec.outside.ways;
@@ -293,19 +335,19 @@ fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
             );
         }
     }
-    let remote = spec
-        .outside
-        .ports
-        .iter()
-        .filter(|port| Some(port.edge) != policy.overlay && balancer(policy, port).is_none());
-    let pairs = Vec::from_iter(remote.map(|port| {
+    if let Some(edge) = ways.proxy.filter(|edge| Some(*edge) != policy.overlay) {
+        rules.rule(
+            chain,
+            vec![
+                within("daddr", PROXY),
+                assign(meta("mark"), json!(edge.to_bits())),
+            ],
+        );
+    }
+    let pairs = Vec::from_iter(remote_reply_edges(policy).map(|((protocol, guest), edge)| {
         json!([
-            concat(vec![
-                text(port.target.ip()),
-                json!(port.protocol),
-                json!(port.target.port())
-            ]),
-            port.edge.to_bits()
+            concat(vec![text(guest.ip()), json!(protocol), json!(guest.port())]),
+            edge.to_bits()
         ])
     }));
     if !pairs.is_empty() {

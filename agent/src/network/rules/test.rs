@@ -23,6 +23,7 @@ const GROUP: SecurityGroupId = SecurityGroupId(7);
 
 fn port(last: u8, host: Ipv4Addr) -> NetworkPortSpec {
     NetworkPortSpec {
+        wake_sources: Vec::new(),
         name: Name::new(&format!("g{last}")).expect("a name"),
         address: Ipv4Addr::new(10, 0, 0, last),
         address_v6: None,

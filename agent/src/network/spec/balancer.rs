@@ -19,6 +19,9 @@ pub(super) fn check(
     if wire.targets.len() > TARGETS_PER_LOAD_BALANCER_MAX {
         return Err("targets: too many".to_owned());
     }
+    if !wire.health_path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("health_path: not a path".to_owned());
+    }
     let mut targets = BTreeMap::new();
     for target in &wire.targets {
         let instance = id("instance_id", &target.instance_id)?;
@@ -38,6 +41,12 @@ pub(super) fn check(
         health_port: port(wire.health_port)?,
         health_interval_ms: wire.health_interval_ms.clamp(200, 300_000),
         health_threshold: u8::try_from(wire.health_threshold.clamp(1, 10)).expect("in range"),
+        health_path: wire.health_path.clone(),
+        keeps_client_address: wire.keeps_client_address,
+        applies_security_groups: wire.applies_security_groups || wire.keeps_client_address,
+        edge: (!wire.edge.is_empty())
+            .then(|| address("edge", &wire.edge))
+            .transpose()?,
     };
     Ok((id("load_balancer_id", &wire.load_balancer_id)?, spec))
 }

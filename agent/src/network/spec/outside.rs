@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use nube_proto::agent::v1::{self, public_prefix::Way};
 use nube_types::net::{Ipv4Prefix, PublicPrefix, is_interface_name};
 
+use super::{ElasticTarget, id};
 use super::{address, port};
 
 /// An address with its first and last port.
@@ -18,6 +19,7 @@ pub struct Outside {
     /// What the ACL does not allow: whether it is egress, and whether it is IPv6.
     pub denied: Vec<(bool, bool)>,
     pub ways: Ways,
+    pub names: Vec<Proxied>,
 }
 
 /// A private subnet with a route to a NAT gateway.
@@ -33,7 +35,7 @@ pub struct Nat {
 pub struct Ways {
     /// The prefixes that the network uses, with their edges. `None` is on the hosts' link.
     pub prefixes: BTreeMap<PublicPrefix, Option<Ipv4Addr>>,
-    /// The edges of the network's exposed ports, prefixes and NAT gateways.
+    /// The edges of the network's exposed ports, prefixes, NAT gateways, load balancers and names.
     pub edges: BTreeSet<Ipv4Addr>,
     pub lan: Option<Lan>,
     /// Where the guests of all networks can be reached.
@@ -43,6 +45,8 @@ pub struct Ways {
     pub closed: Vec<IpAddr>,
     /// The routing table that lists public addresses for a routing daemon, or 0 for none.
     pub export_table: u32,
+    /// The edge that runs the proxy, if the network has published names.
+    pub proxy: Option<Ipv4Addr>,
 }
 
 /// An exposed port.
@@ -55,6 +59,19 @@ pub struct Forwarded {
     pub edge: Ipv4Addr,
     /// The public address is from a pool, and not the edge's own.
     pub is_pooled: bool,
+}
+
+/// A published name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Proxied {
+    pub name: String,
+    pub target: ElasticTarget,
+    /// The instance's port, or that of a listener.
+    pub port: u16,
+    pub is_down: bool,
+    pub is_secure: bool,
+    /// This is 0 without a certificate of its own.
+    pub certificate_version: u64,
 }
 
 /// An external network in which guests have their addresses.
@@ -127,11 +144,21 @@ pub(super) fn check(wire: &v1::Outside) -> Result<Outside, String> {
         .iter()
         .map(|denial| (denial.egress, denial.ipv6))
         .collect();
+    let names = wire
+        .names
+        .iter()
+        .map(proxied)
+        .collect::<Result<Vec<_>, _>>()?;
+    ways.proxy = (!names.is_empty())
+        .then(|| address("proxy_edge", &wire.proxy_edge))
+        .transpose()?;
+    ways.edges.extend(ways.proxy);
     Ok(Outside {
         ports,
         nats,
         denied,
         ways,
+        names,
     })
 }
 
@@ -156,5 +183,27 @@ fn nat(route: &v1::NatRoute) -> Result<Nat, String> {
         range: address("cidr", &route.cidr)?,
         address: address("address", &route.address)?,
         edge: address("edge", &route.edge)?,
+    })
+}
+
+fn proxied(wire: &v1::ProxiedName) -> Result<Proxied, String> {
+    // The name becomes part of the proxy's files and commands.
+    if !nube_types::hostname::is_canonical(&wire.name) {
+        return Err(format!(
+            "names: `{}` is not a DNS name",
+            wire.name.escape_debug()
+        ));
+    }
+    let target = match wire.instance_id.as_str() {
+        "" => ElasticTarget::LoadBalancer(id("load_balancer_id", &wire.load_balancer_id)?),
+        instance => ElasticTarget::Instance(id("instance_id", instance)?),
+    };
+    Ok(Proxied {
+        name: wire.name.clone(),
+        target,
+        port: port(wire.port)?,
+        is_down: wire.is_down,
+        is_secure: wire.is_secure,
+        certificate_version: wire.certificate_version,
     })
 }

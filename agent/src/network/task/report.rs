@@ -73,6 +73,17 @@ impl Task {
         self.health.set(wanted);
     }
 
+    /// Passes the sites on to the proxy, once their routes and rules exist.
+    pub(super) fn report_sites(&mut self) {
+        let specs = self.desired.specs();
+        self.proxied.retain(|number| specs.contains_key(&number));
+        let sites = &self.proxied.sites;
+        self.parts.sites.send_if_modified(|reported| {
+            let before = reported.replace(sites.clone());
+            before.is_none_or(|before| !before.ptr_eq(sites))
+        });
+    }
+
     pub(super) async fn read_meters(&self) {
         let networks = &self.parts.networks;
         let numbers: BTreeSet<u32> = self.configured.keys().copied().collect();

@@ -323,7 +323,7 @@ impl Qemu {
     async fn restore_flows(&self, port: &PortSpec, mut flows: Vec<Flow>) {
         let guest_addresses = addresses(port);
         flows.retain(|flow| flow.follows(&guest_addresses));
-        let flows = Vec::from_iter(flows.into_iter().map(Flow::past_its_edge));
+        let flows = Vec::from_iter(flows.into_iter().map(|flow| flow.past_its_edge(&[])));
         let namespace = self.host.networks.namespace(port.network_number);
         match namespace.run(move || conntrack::restore(&flows)).await {
             Ok(0) => {}

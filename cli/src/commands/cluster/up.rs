@@ -8,6 +8,7 @@
 pub mod args;
 mod down;
 pub mod layout;
+mod offer;
 pub mod preflight;
 mod process;
 mod restore;
@@ -86,25 +87,10 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     start_controllers(&dir, &cluster, &track)?;
     start_agents(&dir, &hosts, &track)?;
     let client = ready(app, &dir, &cluster, &args, &track).await?;
-    if let Err(error) = offer_ports(&client, &dir, &cluster).await {
-        warn(&format!(
-            "no ports are offered for `expose`: {}",
-            error.render().trim_end()
-        ));
-    }
+    offer::ways_in(&client, &dir, &cluster).await;
     let differences = restore::differences(&client, &dir, &cluster).await?;
     drop(track);
     next_steps(app, &cluster, differences.as_ref())
-}
-
-/// Offers ports for `expose`, once per cluster, so that a removed range stays removed.
-async fn offer_ports(client: &Client, dir: &Path, cluster: &LocalCluster) -> Result<()> {
-    let mark = dir.join("ports-offered");
-    if !mark.exists() {
-        crate::commands::network::uplink::offer_ports(client, cluster.first_node()).await?;
-        File::create(&mark).context(format!("creating `{}`", mark.display()))?;
-    }
-    Ok(())
 }
 
 /// Rejects flags that differ from the existing cluster's sizes.

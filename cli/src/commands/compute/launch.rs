@@ -133,6 +133,7 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         boot_volume: args.boot_volume.unwrap_or_default(),
         volumes: args.volumes,
         expose: args.expose,
+        publish_port: args.publish.unwrap_or_default(),
         hardware: args.devices.message(),
         public_address: (args.public_address || args.no_public_address)
             .then_some(args.public_address),
@@ -347,6 +348,13 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
             "public: {public} for {port} of {}, {price} {currency} per hour\n",
             exposed.target_name
         );
+    }
+    for published in answer
+        .instances
+        .iter()
+        .flat_map(|instance| &instance.published_names)
+    {
+        text += &format!("web:    {}\n", published.url);
     }
     if let Some(runway) = &answer.runway {
         text += &format!("funds:  {}\n", nube_present::budget::runway(runway));

@@ -70,6 +70,7 @@ fn policy(args: Policy) -> ScalingPolicy {
         warmup_seconds: args.warmup,
         grace_seconds: args.grace,
         drain_seconds: args.drain,
+        ready_port: args.ready_port,
     }
 }
 
@@ -103,6 +104,7 @@ async fn update(app: &App, client: &Client, args: Update) -> Result<()> {
         labels: Default::default(),
         places: Vec::new(),
         template: None,
+        replace_members: args.replace_members,
     };
     let group = client.call("update scaling group", request).await?;
     finish(app, client, group, args.wait).await

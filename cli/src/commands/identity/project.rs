@@ -235,6 +235,7 @@ impl Flags {
             self.image_mib,
             self.addresses,
             self.exposed_ports,
+            self.names,
         ];
         limits.iter().all(Option::is_none)
     }
@@ -250,6 +251,7 @@ impl Flags {
             ssh_keys: pick(self.ssh_keys, |quota| quota.ssh_keys)?,
             images: pick(self.images, |quota| quota.images)?,
             exposed_ports: pick(self.exposed_ports, |quota| quota.exposed_ports).unwrap_or(0),
+            names: pick(self.names, |quota| quota.names).unwrap_or(0),
             addresses: self
                 .addresses
                 .or(current.map(|quota| quota.addresses))
@@ -286,6 +288,7 @@ mod test {
                 addresses: 0,
                 image_mib: 20_480,
                 exposed_ports: 0,
+                names: 0,
             }),
             used: Some(Quota {
                 instances: 10,
@@ -297,6 +300,7 @@ mod test {
                 addresses: 0,
                 image_mib: 61,
                 exposed_ports: 0,
+                names: 0,
             }),
             created_at_ms: 1_790_000_000_000,
             revision: 42,
@@ -319,6 +323,7 @@ mod test {
             addresses: UNLIMITED,
             image_mib: UNLIMITED,
             exposed_ports: 0,
+            names: 0,
         });
         let all = [free.clone(), sample("web")];
         let text = list(Style::default(), &all) + "\n" + &details(&all[1]);

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use nube_client::error::Result;
 
+use super::published_name;
 use super::{exposed_port, nat_gateway, network, prefix_list, route, subnet, uplink};
 use crate::commands::App;
 
@@ -28,6 +29,8 @@ pub enum Networks {
     PrefixList(prefix_list::Verb),
     Expose(exposed_port::Expose),
     Unexpose(exposed_port::Unexpose),
+    Publish(published_name::Publish),
+    Unpublish(published_name::Unpublish),
     /// Connect guests to your networks.
     #[command(subcommand, arg_required_else_help = true)]
     Uplink(uplink::Uplink),
@@ -42,6 +45,8 @@ pub async fn run(app: &App, command: Networks) -> Result<()> {
         Networks::PrefixList(verb) => prefix_list::run(app, verb).await,
         Networks::Expose(args) => exposed_port::expose(app, args).await,
         Networks::Unexpose(args) => exposed_port::unexpose(app, args).await,
+        Networks::Publish(args) => published_name::publish(app, args).await,
+        Networks::Unpublish(args) => published_name::unpublish(app, args).await,
         Networks::Uplink(verb) => uplink::run(app, verb).await,
         Networks::RouteTable(verb) => route::table(app, verb).await,
     }

@@ -4,11 +4,14 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_proto::v1::UpdateLoadBalancerRequest;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
     ListLoadBalancersRequest, LoadBalancer, SetTargetDrainingRequest,
 };
 
+use self::args::Options;
+use self::args::Update;
 use self::args::{Create, LoadBalancer as Verb, Target};
 use crate::commands::App;
 
@@ -18,6 +21,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Create(args) => {
             let request = request(&client, args);
             client.call("create load balancer", request).await?
+        }
+        Verb::Update(args) => {
+            client
+                .call("update load balancer", update_request(&client, args))
+                .await?
         }
         Verb::List(filter) => {
             let request = ListLoadBalancersRequest {
@@ -53,13 +61,34 @@ fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
         network: args.network.unwrap_or_default(),
         listeners: args.listeners,
         target_labels: args.target_labels.into_iter().flatten().collect(),
-        health_check: Some(HealthCheck {
-            port: args.health_port.unwrap_or_default(),
-            interval_seconds: args.health_interval.unwrap_or_default(),
-            threshold: args.health_threshold.unwrap_or_default(),
-        }),
+        health_check: Some(health_check(&args.options)),
         elastic_address: args.address.unwrap_or_default(),
+        health_path: args.options.health_path.unwrap_or_default(),
+        keep_client_address: args.options.keep_client_address.unwrap_or_default(),
+        apply_security_groups: args.options.apply_security_groups.unwrap_or_default(),
         ..Default::default()
+    }
+}
+
+fn update_request(client: &Client, args: Update) -> UpdateLoadBalancerRequest {
+    UpdateLoadBalancerRequest {
+        request_id: client.request_id(),
+        load_balancer: args.load_balancer,
+        listeners: args.listeners,
+        target_labels: args.target_labels.into_iter().flatten().collect(),
+        health_check: Some(health_check(&args.options)),
+        elastic_address: args.address,
+        health_path: args.options.health_path,
+        keep_client_address: args.options.keep_client_address,
+        apply_security_groups: args.options.apply_security_groups,
+    }
+}
+
+fn health_check(options: &Options) -> HealthCheck {
+    HealthCheck {
+        port: options.health_port.unwrap_or_default(),
+        interval_seconds: options.health_interval.unwrap_or_default(),
+        threshold: options.health_threshold.unwrap_or_default(),
     }
 }
 

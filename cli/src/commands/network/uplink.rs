@@ -1,5 +1,7 @@
 //! The `uplink` commands.
 
+mod domain;
+
 use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::Result;
@@ -19,7 +21,7 @@ use crate::output::table::{lines, list};
 /// Connect guests to your networks. Requires the cluster operator role.
 #[derive(Debug, Subcommand)]
 pub enum Uplink {
-    /// Show the MTU, port ranges, IPv6 prefixes and external networks.
+    /// Show the MTU, domain, port ranges, IPv6 prefixes and external networks.
     Show,
     /// Print the commands that fit a host's addresses.
     Suggest,
@@ -40,6 +42,12 @@ pub enum Uplink {
         address: String,
         /// As they were added.
         ports: String,
+    },
+    SetDomain(domain::Settings),
+    /// Stop offering names. Fails while one is published.
+    RemoveDomain {
+        /// As it was set.
+        domain: String,
     },
     /// Add a public IPv6 prefix, for subnets that opt in.
     #[command(after_help = "Example: cloudctl uplink add-ipv6 2001:db8:1:2::/64 --node host-1")]
@@ -129,6 +137,8 @@ pub async fn run(app: &App, verb: Uplink) -> Result<()> {
         Uplink::RemovePorts { address, ports } => {
             Change::RemovePortRange(range(address, ports, None))
         }
+        Uplink::SetDomain(settings) => Change::SetDomain(settings.request()?),
+        Uplink::RemoveDomain { domain } => Change::RemoveDomain(domain),
         Uplink::AddIpv6 { prefix, node } => Change::AddIpv6Prefix(Ipv6Prefix {
             cidr: prefix,
             node: node.unwrap_or_default(),
@@ -200,10 +210,28 @@ pub async fn offer_ports(client: &Client, address: String) -> Result<()> {
     Ok(())
 }
 
+/// Offers names below `localhost` on a trial cluster, unless the cluster has a domain already.
+pub async fn offer_local_names(client: &Client, http_port: u16) -> Result<()> {
+    let uplink = client.call("show uplink", GetUplinkRequest {}).await?;
+    if uplink.domain.is_none() {
+        let domain = v1::SetDomain {
+            name: "localhost".to_owned(),
+            node: Some("node-1".to_owned()),
+            listen: Some("127.0.0.1".to_owned()),
+            http_port: Some(http_port.into()),
+            acme: Some(String::new()),
+            ..Default::default()
+        };
+        change(client, Change::SetDomain(domain)).await?;
+    }
+    Ok(())
+}
+
 fn show(app: &App, uplink: &v1::Uplink) -> Result<()> {
     app.output.message(uplink, |style| {
         [
             lines(settings(uplink)),
+            list(style, uplink.domain.as_slice()),
             list(style, &uplink.port_ranges),
             list(style, &uplink.ipv6_prefixes),
             list(style, &uplink.external_networks),

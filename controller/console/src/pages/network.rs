@@ -7,6 +7,7 @@ pub(crate) mod load_balancer;
 pub(crate) mod nat_gateway;
 pub(crate) mod network;
 pub(crate) mod prefix_list;
+pub(crate) mod published_name;
 pub(crate) mod route_table;
 pub(crate) mod security_group;
 pub(crate) mod uplink;

@@ -17,9 +17,10 @@ use crate::view::{Card, Field, Page, Part, Table, Value, for_browser};
 use crate::visit::{Role, Visit, base_of};
 
 /// The kinds that have a page.
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 18] = [
     "instance",
     "exposed_port",
+    "published_name",
     "address",
     "load_balancer",
     "nat_gateway",

@@ -93,6 +93,14 @@ impl Table {
         self
     }
 
+    /// Adds a column before the others, whose values then name the rows.
+    pub fn first_column(self, heading: &'static str, values: impl Iterator<Item = Value>) -> Self {
+        let mut table = self.column(heading, values);
+        table.columns.rotate_right(1);
+        table.rows.iter_mut().for_each(|row| row.rotate_right(1));
+        table
+    }
+
     /// Makes each row's links lead into its own project, in a list that spans projects.
     pub fn in_projects<'a>(mut self, projects: impl Iterator<Item = &'a str>) -> Self {
         for (row, project) in self.rows.iter_mut().zip(projects) {

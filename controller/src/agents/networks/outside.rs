@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use nube_proto::agent::v1::ProxiedName;
 use nube_proto::agent::v1::public_prefix::Way;
 use nube_proto::agent::v1::{
     Denied, ForwardedPort, Lan, NatRoute, OpenRange, Outside, PublicPrefix,
 };
+use nube_state::AddressTarget;
 use nube_state::network::exposed_port::{self, ExposedPort};
+use nube_state::network::proxy;
+use nube_state::network::published_name::{self, claim};
 use nube_state::network::security_group::Direction;
 use nube_state::network::uplink::{self, Entry, external, ipv6, port_range};
 use nube_state::network::{route_table, subnet};
@@ -19,7 +23,7 @@ fn text(address: u32) -> String {
 }
 
 /// Returns the overlay address of a host through which outside traffic passes.
-fn edge(state: &State, node: NodeId) -> Option<String> {
+pub(super) fn edge(state: &State, node: NodeId) -> Option<String> {
     state.nodes.get(&node)?.facts.overlay_address.map(text)
 }
 
@@ -66,6 +70,7 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
         egress: direction == Direction::Egress,
         ipv6,
     });
+    let (proxy_edge, names) = names(state, id).unwrap_or_default();
     let outside = Outside {
         denied: denied.collect(),
         nat_routes: nat_routes(state, network),
@@ -81,6 +86,8 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
         }),
         closed: closed.iter().map(IpAddr::to_string).collect(),
         export_table: uplink.export_table,
+        names,
+        proxy_edge,
     };
     (outside != Outside::default()).then_some(outside)
 }
@@ -120,4 +127,35 @@ fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
             })
         });
     routes.collect()
+}
+
+/// Returns the proxy's edge and the names that it serves, or `None` if it serves none.
+fn names(state: &State, network: NetworkId) -> Option<(String, Vec<ProxiedName>)> {
+    let settings = proxy::settings(state)?;
+    let names =
+        published_name::owned_by(state, (Kind::Network, network.0)).filter_map(|published| {
+            let claim = claim::find(state, &published.name).filter(|claim| !claim.is_suspended)?;
+            let place = exposed_port::place(state, published.target)?;
+            let mut name = ProxiedName {
+                name: published.name.clone(),
+                port: published.port.into(),
+                is_down: !subnet::has_internet(state, network, place.address),
+                is_secure: claim.served_certificate(settings).is_some(),
+                certificate_version: claim
+                    .own_certificate(settings)
+                    .map_or(0, |certificate| certificate.version),
+                ..ProxiedName::default()
+            };
+            match published.target {
+                AddressTarget::Instance(id) => {
+                    name.instance_id = id.to_string();
+                    name.is_down |= !state.instances.get(&id)?.takes_requests();
+                }
+                AddressTarget::LoadBalancer(id) => name.load_balancer_id = id.to_string(),
+            }
+            Some(name)
+        });
+    let names = Vec::from_iter(names);
+    let edge = edge(state, settings.edge).filter(|_| !names.is_empty())?;
+    Some((edge, names))
 }

@@ -24,9 +24,10 @@ fn shown(done: &Done) -> Reply<v1::ScalingGroup> {
     done.show(ScalingGroupId(done.digits()?), convert::scaling_group)
 }
 
-fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {
+fn policy(message: Option<v1::ScalingPolicy>) -> Result<PolicyChange, Status> {
     let message = message.unwrap_or_default();
-    PolicyChange {
+    let ready_port = message.ready_port.map(u16::try_from).transpose();
+    Ok(PolicyChange {
         min: message.min,
         max: message.max,
         cpu_target_percent: message.cpu_target_percent,
@@ -34,7 +35,9 @@ fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {
         warmup_s: message.warmup_seconds,
         grace_s: message.grace_seconds,
         drain_s: message.drain_seconds,
-    }
+        ready_port: ready_port
+            .map_err(|_| status::invalid("ready_port", "1 to 65535, or 0 for none"))?,
+    })
 }
 
 /// Refuses what has a meaning only for single instances.
@@ -50,6 +53,7 @@ fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ("volumes", !template.volumes.is_empty()),
         ("ip", !template.ip.is_empty()),
         ("expose", !template.expose.is_empty()),
+        ("publish_port", template.publish_port != 0),
         ("node", !template.node.is_empty()),
         ("if_revision", template.if_revision != 0),
         ("delete_protection", template.delete_protection),
@@ -208,7 +212,7 @@ fn create(
         name,
         template: self::template(context, state, caller, template, &request.places)?,
         load_balancer: balancer.map(|balancer| balancer.id),
-        policy: policy(request.policy),
+        policy: policy(request.policy)?,
         desired: request.desired,
     })))
 }
@@ -245,7 +249,7 @@ fn update(
     Ok(Command::UpdateScalingGroup(Box::new(UpdateScalingGroup {
         project,
         id: group.id,
-        policy: policy(request.policy),
+        policy: policy(request.policy)?,
         desired: request.desired,
         image: image.transpose()?,
         instance_type: size,
@@ -256,6 +260,7 @@ fn update(
             .clone()
             .map(|launch| template(context, state, caller, launch, &request.places))
             .transpose()?,
+        replaces_members: request.replace_members,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     })))
 }
@@ -325,8 +330,10 @@ impl ScalingGroupService for Service {
         request: Request<v1::UpdateScalingGroupRequest>,
     ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
-        let change =
-            change.reviewed_by(|request, applied| review(request.template.as_ref(), applied));
+        let change = change.reviewed_by(|request, applied| {
+            review(request.template.as_ref(), applied);
+            warning::if_rollout_is_unchecked(applied);
+        });
         // An image's name must mean its newest version.
         self.context.read().await?;
         let command = |state: &State| update(&self.context, state, &permit, &change);

@@ -33,10 +33,12 @@ fn quota(quota: &v1::Quota) -> Quota {
         addresses: (quota.addresses != 0).then_some(quota.addresses),
         image_mib: (quota.image_mib != 0).then_some(quota.image_mib),
         exposed_ports: None,
+        names: None,
     };
     // The default is stored as `None`, so that it does not need a newer cluster version.
     stored.exposed_ports =
         Some(quota.exposed_ports).filter(|ports| ![0, stored.exposed_ports_max()].contains(ports));
+    stored.names = Some(quota.names).filter(|names| ![0, stored.names_max()].contains(names));
     stored
 }
 
@@ -181,6 +183,9 @@ impl ProjectService for Service {
             // Older clients send 0, and newer ones send back the default that they were shown.
             if [0, project.quota.exposed_ports_max()].contains(&requested.exposed_ports) {
                 wanted.exposed_ports = project.quota.exposed_ports;
+            }
+            if [0, project.quota.names_max()].contains(&requested.names) {
+                wanted.names = project.quota.names;
             }
             Ok(Command::SetProjectQuota(project.id, wanted))
         };

@@ -55,7 +55,11 @@ pub(crate) fn launch_services(
 }
 
 /// Resolves an instance or, if there is none of this name, a load balancer.
-fn target(state: &State, project: ProjectId, name: &str) -> Result<AddressTarget, Status> {
+pub(super) fn target(
+    state: &State,
+    project: ProjectId,
+    name: &str,
+) -> Result<AddressTarget, Status> {
     match (
         resolve::instance(state, project, name),
         resolve::load_balancer(state, project, name),

@@ -2,17 +2,21 @@
 
 use nube_proto::v1;
 use nube_proto::v1::load_balancer_service_server::LoadBalancerService;
+use nube_state::command::UpdateLoadBalancer;
 use nube_state::command::{CreateLoadBalancer, SetTargetDraining};
 use nube_state::network::load_balancer;
+use nube_state::network::load_balancer::Options;
 use nube_state::network::load_balancer::{HealthCheck, Listener};
 use nube_state::network::security_group::Protocol;
 use nube_state::{Command, Kind, Outcome, State, label};
 use nube_types::LoadBalancerId;
 use nube_types::limits::LISTENERS_PER_LOAD_BALANCER_MAX;
+use nube_types::{AddressId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
+use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
@@ -23,7 +27,9 @@ pub struct Service {
 
 const INTERVAL_SECONDS_MAX: u32 = 300;
 const THRESHOLD_MAX: u32 = 10;
-const THRESHOLD_DEFAULT: u32 = 2;
+const THRESHOLD_DEFAULT: u8 = 2;
+const INTERVAL_SECONDS_DEFAULT: u32 = 1;
+const PATH_BYTES_MAX: usize = 255;
 
 fn listener(message: &v1::Listener) -> Result<Listener, Status> {
     let protocol = match message.protocol.as_str() {
@@ -61,41 +67,114 @@ fn listeners(messages: &[v1::Listener]) -> Result<Vec<Listener>, Status> {
     Ok(listeners)
 }
 
-/// Validates a health check, and fills in defaults. The default port is the first target port.
-fn health_check(
-    message: Option<&v1::HealthCheck>,
-    listeners: &[Listener],
-) -> Result<HealthCheck, Status> {
+/// The fields of a health check that a request has set.
+struct HealthChange {
+    port: Option<u16>,
+    interval_ms: Option<u32>,
+    threshold: Option<u8>,
+}
+
+fn health_change(message: Option<&v1::HealthCheck>) -> Result<HealthChange, Status> {
     let message = message.copied().unwrap_or_default();
     let bounded = |field: &str, value: u32, default: u32, max: u32| match value {
-        0 => Ok(default),
-        value if value <= max => Ok(value),
+        0 => Ok(None),
+        value if value <= max => Ok(Some(value)),
         _ => Err(status::invalid(
             field,
             format!("1 to {max}, or 0 for {default}"),
         )),
     };
-    let port = match message.port {
-        0 => listeners.first().map_or(1, |first| first.target_port),
-        port => field::port("health_check.port", port)?,
-    };
+    let port = (message.port != 0)
+        .then(|| field::port("health_check.port", message.port))
+        .transpose()?;
     let seconds = bounded(
         "health_check.interval_seconds",
         message.interval_seconds,
-        1,
+        INTERVAL_SECONDS_DEFAULT,
         INTERVAL_SECONDS_MAX,
     )?;
     let threshold = bounded(
         "health_check.threshold",
         message.threshold,
-        THRESHOLD_DEFAULT,
+        THRESHOLD_DEFAULT.into(),
         THRESHOLD_MAX,
     )?;
-    Ok(HealthCheck {
+    Ok(HealthChange {
         port,
-        interval_ms: seconds * 1_000,
-        threshold: u8::try_from(threshold).unwrap_or(u8::MAX),
+        interval_ms: seconds.map(|seconds| seconds * 1_000),
+        threshold: threshold.and_then(|count| count.try_into().ok()),
     })
+}
+
+/// Validates a health check, and fills in defaults. The default port is the first target port.
+fn health_check(
+    message: Option<&v1::HealthCheck>,
+    listeners: &[Listener],
+) -> Result<HealthCheck, Status> {
+    let change = health_change(message)?;
+    let first_port = listeners.first().map_or(1, |first| first.target_port);
+    Ok(HealthCheck {
+        port: change.port.unwrap_or(first_port),
+        interval_ms: change
+            .interval_ms
+            .unwrap_or(INTERVAL_SECONDS_DEFAULT * 1_000),
+        threshold: change.threshold.unwrap_or(THRESHOLD_DEFAULT),
+    })
+}
+
+/// The path becomes part of a request line, so it has no spaces or control characters.
+fn health_path(text: &str) -> Result<String, Status> {
+    let path = field::printable("health_path", text.trim(), PATH_BYTES_MAX)?;
+    if path.contains("://") || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let rule = format!(
+            "`{path}` is not a path such as /health; leave out the host, and write a space as %20"
+        );
+        return Err(status::invalid("health_path", rule));
+    }
+    Ok(if path.is_empty() || path.starts_with('/') {
+        path
+    } else {
+        format!("/{path}")
+    })
+}
+
+fn elastic_address(
+    state: &State,
+    project: ProjectId,
+    reference: &str,
+) -> Result<Option<AddressId>, Status> {
+    field::optional(reference, |reference| {
+        Ok(resolve::address(state, project, "elastic_address", reference)?.id)
+    })
+}
+
+fn update(
+    state: &State,
+    project: ProjectId,
+    request: &v1::UpdateLoadBalancerRequest,
+) -> Result<Command, Status> {
+    let health = health_change(request.health_check.as_ref())?;
+    let target_labels = field::labels("target_labels", &request.target_labels)?;
+    Ok(Command::UpdateLoadBalancer(Box::new(UpdateLoadBalancer {
+        project,
+        id: resolve::load_balancer(state, project, &request.load_balancer)?.id,
+        listeners: (!request.listeners.is_empty())
+            .then(|| listeners(&request.listeners))
+            .transpose()?,
+        target_labels: Some(target_labels).filter(|labels| !labels.is_empty()),
+        health_port: health.port,
+        health_interval_ms: health.interval_ms,
+        health_threshold: health.threshold,
+        health_path: request
+            .health_path
+            .as_deref()
+            .map(health_path)
+            .transpose()?,
+        keeps_client_address: request.keep_client_address,
+        applies_security_groups: request.apply_security_groups,
+        elastic_address: elastic_address(state, project, request.elastic_address())?,
+        frees_address: request.elastic_address.as_deref() == Some(""),
+    })))
 }
 
 fn changed_balancer(done: &Done) -> Reply<v1::LoadBalancer> {
@@ -112,7 +191,13 @@ impl LoadBalancerService for Service {
         request: Request<v1::CreateLoadBalancerRequest>,
     ) -> Reply<v1::LoadBalancer> {
         let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(|_, applied| warning::review_load_balancer(applied));
         let name = field::host_name("name", &change.name)?;
+        let options = Options {
+            health_path: health_path(&change.health_path)?,
+            keeps_client_address: change.keep_client_address,
+            applies_security_groups: change.apply_security_groups,
+        };
         let listeners = listeners(&change.listeners)?;
         let health_check = health_check(change.health_check.as_ref(), &listeners)?;
         let target_labels = field::labels("target_labels", &change.target_labels)?;
@@ -122,12 +207,7 @@ impl LoadBalancerService for Service {
         }
         let project = permit.project;
         let create = |state: &State| {
-            let elastic_address = match change.elastic_address.as_str() {
-                "" => None,
-                reference => {
-                    Some(resolve::address(state, project, "elastic_address", reference)?.id)
-                }
-            };
+            let elastic_address = elastic_address(state, project, &change.elastic_address)?;
             Ok(Command::CreateLoadBalancer(CreateLoadBalancer {
                 project,
                 id: LoadBalancerId(rand::random()),
@@ -137,9 +217,20 @@ impl LoadBalancerService for Service {
                 target_labels: target_labels.clone(),
                 health_check,
                 elastic_address,
+                options: options.clone(),
             }))
         };
         changed_balancer(&mutate(&self.context, &change, &permit, create).await?)
+    }
+
+    async fn update_load_balancer(
+        &self,
+        request: Request<v1::UpdateLoadBalancerRequest>,
+    ) -> Reply<v1::LoadBalancer> {
+        let (permit, change) = mutate::take(request)?;
+        let change = change.reviewed_by(|_, applied| warning::review_load_balancer(applied));
+        let command = |state: &State| update(state, permit.project, &change);
+        changed_balancer(&mutate(&self.context, &change, &permit, command).await?)
     }
 
     async fn get_load_balancer(

@@ -15,6 +15,7 @@ mod walk;
 use nube_proto::v1;
 use nube_state::State;
 use nube_state::network::security_group::Protocol;
+use nube_state::network::{proxy, published_name};
 use nube_types::ProjectId;
 use tonic::Status;
 
@@ -63,9 +64,25 @@ pub fn explain(
     project: ProjectId,
     message: &v1::ExplainPathRequest,
 ) -> Result<v1::PathExplanation, Status> {
-    let packet = Packet::read(message)?;
+    let mut packet = Packet::read(message)?;
     let from = From::read(state, project, &message.from)?;
     let to = To::read(state, project, from, &message.to)?;
+    if let (To::Published(published), Some(proxy)) = (to, proxy::settings(state))
+        && message.protocol.is_empty()
+        && message.port == 0
+    {
+        let is_secure = published_name::claim::find(state, &published.name)
+            .is_some_and(|claim| claim.served_certificate(proxy).is_some());
+        let port = if is_secure {
+            proxy.https_port
+        } else {
+            proxy.http_port
+        };
+        packet = Packet {
+            protocol: Protocol::Tcp,
+            port,
+        };
+    }
     let from_name = from.describe();
     let to_name = to.describe();
     let mut walk = Walk::new(state, packet);

@@ -1,6 +1,7 @@
 //! The uplink service. A change is compared with the hosts' links before it is proposed.
 
 mod check;
+mod domain;
 mod suggest;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -135,7 +136,7 @@ fn lan(hosts: &[HostLinks<'_>], network: &v1::ExternalNetwork) -> Result<Lan, St
     })
 }
 
-/// Validates a requested change, and resolves its names.
+/// Validates a requested change of the uplink's own record, and resolves its names.
 fn validate_change(
     state: &State,
     hosts: &[HostLinks<'_>],
@@ -143,6 +144,12 @@ fn validate_change(
 ) -> Result<Change, Status> {
     let name = |text| field::host_name("name", text);
     Ok(match requested {
+        RequestedChange::SetDomain(_) | RequestedChange::RemoveDomain(_) => {
+            return Err(status::invalid(
+                "change",
+                "the domain has a record of its own",
+            ));
+        }
         RequestedChange::LinkMtu(mtu) => Change::LinkMtu(*mtu),
         RequestedChange::ExportTable(table) => Change::ExportTable(*table),
         RequestedChange::AddPortRange(range) => Change::AddPorts(
@@ -168,6 +175,41 @@ fn validate_change(
             resolve::project(state, &grant.project)?.id,
         ),
     })
+}
+
+/// Validates a change, and compares it with the hosts' links.
+async fn checked_change(
+    context: &Context,
+    state: &State,
+    requested: &RequestedChange,
+) -> Result<Change, Status> {
+    let hosts = match requested {
+        RequestedChange::LinkMtu(_) => links::ask_all(context, state, true).await,
+        RequestedChange::AddPortRange(_)
+        | RequestedChange::AddIpv6Prefix(_)
+        | RequestedChange::AddExternalNetwork(_) => links::ask_all(context, state, false).await,
+        _ => Vec::new(),
+    };
+    let hosts = hosts.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let change = validate_change(state, &hosts, requested)?;
+    apply::preview(state, &Command::ChangeUplink(change.clone()))
+        .map_err(|refusal| status::from_refusal(&refusal))?;
+    if let Some(conflict) = hosts
+        .iter()
+        .find_map(|host| check::conflict(state, host, &change))
+    {
+        return Err(status::precondition(
+            "HOST_CONFLICT",
+            format!("{}; {}", conflict.cause, conflict.advice),
+        ));
+    }
+    if let Change::AddExternal(name, lan) = &change
+        && !uplink::current(state).external.contains_key(name)
+    {
+        let addresses = lan.range.address().to_bits()..=lan.range.last().to_bits();
+        probe(context, state, lan, addresses.collect()).await?;
+    }
+    Ok(change)
 }
 
 /// Refuses addresses that another machine in the LAN answers for.
@@ -248,34 +290,13 @@ impl UplinkService for Service {
             return Ok(Response::new(show(&done.state)));
         }
         let state = self.context.views.now();
-        let hosts = match requested {
-            RequestedChange::LinkMtu(_) => links::ask_all(&self.context, &state, true).await,
-            RequestedChange::AddPortRange(_)
-            | RequestedChange::AddIpv6Prefix(_)
-            | RequestedChange::AddExternalNetwork(_) => {
-                links::ask_all(&self.context, &state, false).await
+        let command = match requested {
+            RequestedChange::SetDomain(settings) => {
+                domain::set(&self.context, &state, settings).await?
             }
-            _ => Vec::new(),
+            RequestedChange::RemoveDomain(name) => domain::remove(&state, name)?,
+            _ => Command::ChangeUplink(checked_change(&self.context, &state, requested).await?),
         };
-        let hosts = hosts.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let change = validate_change(&state, &hosts, requested)?;
-        let command = Command::ChangeUplink(change.clone());
-        apply::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
-        if let Some(conflict) = hosts
-            .iter()
-            .find_map(|host| check::conflict(&state, host, &change))
-        {
-            return Err(status::precondition(
-                "HOST_CONFLICT",
-                format!("{}; {}", conflict.cause, conflict.advice),
-            ));
-        }
-        if let Change::AddExternal(name, lan) = &change
-            && !uplink::current(&state).external.contains_key(name)
-        {
-            let addresses = lan.range.address().to_bits()..=lan.range.last().to_bits();
-            probe(&self.context, &state, lan, addresses.collect()).await?;
-        }
         let done = mutate(&self.context, &request, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(show(&done.state)))
     }
@@ -294,6 +315,7 @@ impl UplinkService for Service {
                 )),
             }
         }
+        answer.problems.extend(domain::dns_problem(&state).await);
         let measured = hosts.iter().flatten().map(|host| host.report.path_mtu);
         answer.path_mtu = measured.filter(|mtu| *mtu > 0).min().unwrap_or_default();
         answer.suggestions = hosts

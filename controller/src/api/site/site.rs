@@ -1,6 +1,6 @@
 //! The site service.
 
-mod settings;
+pub(crate) mod settings;
 
 use nube_proto::rpc::Mutation;
 use nube_proto::v1;

@@ -100,7 +100,7 @@ fn read(files: &ApiCertificate) -> anyhow::Result<Arc<CertifiedKey>> {
 
 /// Whether the certificate is valid for the dialed name, or `None` if that cannot be checked.
 /// Clients send no name when they dial an IP address, so then any IP address in it counts.
-fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
+pub(super) fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
     let leaf = key.cert.first()?;
     if let Some(name) = name {
         let leaf = ParsedCertificate::try_from(leaf).ok()?;

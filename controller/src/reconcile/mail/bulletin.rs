@@ -9,7 +9,7 @@ pub fn subject(owner: &str, bulletin: &Bulletin) -> String {
         return owner.to_owned();
     };
     let name = &first.finding.name;
-    let is_outage = first.audience.is_some();
+    let is_outage = first.audience.is_some() && first.finding.severity != Severity::Warning;
     let news = match (first.is_open(), first.finding.severity) {
         (_, Severity::Incident) => name.clone(),
         (true, _) if is_outage => format!("{name} is down"),

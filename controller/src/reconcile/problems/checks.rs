@@ -6,6 +6,8 @@ use nube_proto::v1;
 use nube_state::billing::account::project_name;
 use nube_state::cluster::clock;
 use nube_state::cluster::problem::{Finding, Severity};
+use nube_state::network::proxy;
+use nube_state::network::published_name::claim::NameClaim;
 use nube_state::site::{site, webhook};
 use nube_state::storage::damage;
 use nube_state::{DesiredState, Instance, InstanceState, State};
@@ -32,6 +34,7 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
         site::is_heartbeat_paused(state),
         heartbeat_error,
     ));
+    checks.extend(proxy_checks(state));
     let mut findings = Findings::from([(None, checks.into_iter().filter_map(finding).collect())]);
     for instance in state.instances.iter() {
         if let Some(outage) = outage(state, instance) {
@@ -40,6 +43,24 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
                 .or_default()
                 .push(outage);
         }
+    }
+    for claim in failing_names(state) {
+        findings
+            .entry(Some(claim.project))
+            .or_default()
+            .push(Finding {
+                name: format!("name {}", claim.name),
+                severity: if claim.is_suspended {
+                    Severity::Failure
+                } else {
+                    Severity::Warning
+                },
+                cause: claim.problem.clone(),
+                affected: String::new(),
+                next_step: "correct its DNS records, and run `cloudctl publish` for it again"
+                    .to_owned(),
+                commands: Vec::new(),
+            });
     }
     findings
 }
@@ -211,4 +232,40 @@ fn certificates(context: &Context, state: &State) -> Vec<Check> {
         upkeep::certificate(name, expires_s.saturating_mul(1000), state.time.0, advice)
     });
     checks.collect()
+}
+
+/// A single failure is usual while new DNS records spread.
+fn failing_names(state: &State) -> impl Iterator<Item = &NameClaim> {
+    let claims = state.name_claims.iter();
+    claims.filter(|claim| {
+        claim.published.is_some() && claim.failures > 1 && !claim.problem.is_empty()
+    })
+}
+
+fn proxy_checks(state: &State) -> Vec<Check> {
+    let Some((settings, domain)) =
+        proxy::settings(state).zip(convert::published_name::shared_domain(state))
+    else {
+        return Vec::new();
+    };
+    let has_edge = state
+        .nodes
+        .get(&settings.edge)
+        .is_some_and(|edge| edge.reachable && !edge.trust.gone);
+    // A custom domain's records are its tenant's concern.
+    let failing = failing_names(state).filter(|claim| !claim.is_custom);
+    let failing = Vec::from_iter(failing.map(|claim| (claim.name.clone(), claim.problem.clone())));
+    let advice = "get a new one, and pass it to `cloudctl uplink set-domain --certificate`";
+    let wildcard = settings.wildcard.as_ref().and_then(|certificate| {
+        upkeep::certificate(
+            upkeep::WILDCARD_CERTIFICATE,
+            certificate.expires_at.0,
+            state.time.0,
+            advice,
+        )
+    });
+    upkeep::published_names(&domain, has_edge, &failing)
+        .into_iter()
+        .chain(wildcard)
+        .collect()
 }

@@ -34,6 +34,8 @@ pub struct Connection(Arc<Shared>);
 
 struct Shared {
     remote: SocketAddr,
+    /// The address that the proxy on this host has reported for its client.
+    client: OnceLock<SocketAddr>,
     unproven: Arc<UnprovenConnections>,
     ticket: u64,
     is_proven: AtomicBool,
@@ -49,7 +51,11 @@ struct Shared {
 
 impl Connection {
     pub fn remote(&self) -> SocketAddr {
-        self.0.remote
+        self.0.client.get().copied().unwrap_or(self.0.remote)
+    }
+
+    pub(super) fn set_client(&self, client: SocketAddr) {
+        self.0.client.get_or_init(|| client);
     }
 
     /// `parse` runs once, because the client's certificate cannot change.
@@ -179,6 +185,7 @@ impl Guarded {
         let (ticket, closed) = slot.unproven.enter();
         let connection = Connection(Arc::new(Shared {
             remote: slot.remote,
+            client: OnceLock::new(),
             unproven: slot.unproven,
             ticket,
             is_proven: AtomicBool::new(false),

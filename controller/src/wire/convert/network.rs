@@ -273,6 +273,13 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
             state,
             AddressTarget::LoadBalancer(balancer.id),
         ),
+        published_names: super::published_name::of_target(
+            state,
+            AddressTarget::LoadBalancer(balancer.id),
+        ),
+        health_path: balancer.options.health_path.clone(),
+        keep_client_address: balancer.options.keeps_client_address,
+        apply_security_groups: balancer.options.applies_security_groups,
         target_labels: balancer.target_labels.clone(),
         health_check: Some(v1::HealthCheck {
             port: check.port.into(),
@@ -306,6 +313,8 @@ pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &
     message.ipv6 = instance.ipv6().to_string();
     message.public_ipv6 = instance.public_ipv6.is_some();
     message.mtu = instance.mtu();
+    message.published_names =
+        super::published_name::of_target(state, AddressTarget::Instance(instance.id));
     message.exposed_ports =
         super::uplink::exposed_ports(state, AddressTarget::Instance(instance.id));
     if let Some(network) = state.networks.get(&instance.network) {

@@ -92,6 +92,7 @@ pub fn scaling_group(state: &State, group: &ScalingGroup) -> v1::ScalingGroup {
             warmup_seconds: Some(policy.warmup_s),
             grace_seconds: Some(policy.grace_s),
             drain_seconds: Some(policy.drain_s),
+            ready_port: Some(policy.ready_port.unwrap_or(0).into()),
         }),
         template: Some(template(state, group)),
         load_balancer_id: id_or_empty(group.load_balancer),

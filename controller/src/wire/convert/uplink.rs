@@ -56,6 +56,7 @@ pub fn uplink(state: &State) -> v1::Uplink {
         port_ranges: ranges.collect(),
         ipv6_prefixes: prefixes.collect(),
         external_networks: networks.collect(),
+        domain: super::published_name::shared_domain(state),
         revision: state.index,
     }
 }

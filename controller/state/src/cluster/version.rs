@@ -6,7 +6,7 @@
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
 //! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks; the uplink, exposed ports and bandwidth limits; NAT gateways, ACLs, prefix lists, launch templates, settings for AWS tools, instances' behavior, volumes of a launch, and backups of unused volumes; sleep |
-//! | 3 | hardware version 3, types without nesting, and imports that keep their interface's name; what ends with a role or a password; reset of one-time codes; ACME bindings and postponed orders; metered streams; sleep prices of new container types; approval of buyers at a change of the seller; last admins; notices of withdrawn images; members that wait out a limit; networks that restrict DNS; a sleep until woken that lasts through a cold move or a restart; restores in place, the recovery of a host, long leases and displaced disks; rebuilds of root volumes; backups from dirty bitmaps, every 5 minutes and with retention periods; damaged files; problems, impaired hosts and the heartbeat URL; maintenance; start priorities; scheduled cluster backups; changes of a member's address; closures of projects; the list of payments; child projects; sleep at a hard limit |
+//! | 3 | hardware version 3, types without nesting, and imports that keep their interface's name; what ends with a role or a password; reset of one-time codes; ACME bindings and postponed orders; metered streams; sleep prices of new container types; approval of buyers at a change of the seller; last admins; notices of withdrawn images; members that wait out a limit; networks that restrict DNS; a sleep until woken that lasts through a cold move or a restart; restores in place, the recovery of a host, long leases and displaced disks; rebuilds of root volumes; backups from dirty bitmaps, every 5 minutes and with retention periods; damaged files; problems, impaired hosts and the heartbeat URL; maintenance; start priorities; scheduled cluster backups; changes of a member's address; closures of projects; the list of payments; child projects; sleep at a hard limit; published names; options, updates and fixed edges of load balancers; ready ports, and the replacement of all members |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -141,6 +141,7 @@ fn has_fields_of_version_3(command: &Command) -> bool {
         launch.on_host_failure == crate::HostFailurePolicy::Restore
             || options.restore_delay_s.is_some()
             || options.start_priority.is_some()
+            || options.published_port.is_some()
     };
     match command {
         Command::LaunchInstances(launch) => has_new_options(launch),
@@ -154,6 +155,18 @@ fn has_fields_of_version_3(command: &Command) -> bool {
             let new = adopt.new.as_ref();
             new.is_some_and(|new| new.root.is_some() || has_new_options(&new.launch))
         }
+        Command::CreateLoadBalancer(balancer) => !balancer.options.is_default(),
+        Command::CreateScalingGroup(group) => group.policy.ready_port.is_some(),
+        Command::UpdateScalingGroup(update) => {
+            update.policy.ready_port.is_some() || update.replaces_members
+        }
+        Command::CreateProject(project) => project.quota.is_some_and(|quota| quota.names.is_some()),
+        Command::OnboardProject(onboarding) => onboarding
+            .project
+            .quota
+            .is_some_and(|quota| quota.names.is_some()),
+        Command::SetProjectQuota(_, quota) => quota.names.is_some(),
+        Command::SetLabels(labels) => labels.kind == Kind::PublishedName,
         Command::OfferImage(offer) => offer.to_children,
         Command::StartBackup(backup) => backup.reads_all,
         Command::AnnounceBackup(_, files) => files.is_from_bitmap || files.contradicts_bitmap,
@@ -283,6 +296,9 @@ pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<
         crate::billing::usage::meter_storage(state);
         if command.version == TOOLS {
             crate::storage::volume::host::review_restore(state);
+        }
+        if command.version == V3 {
+            crate::network::load_balancer::edge::follow_hosts(state);
         }
     }
     Ok(Outcome::Done)

@@ -93,6 +93,11 @@ pub fn has_current_agent(node: &Node) -> bool {
     node.facts.drivers.iter().any(|name| name == DRIVER)
 }
 
+/// Returns whether the host's agent is of 0.4.0 or later.
+pub fn has_agent_of_0_4(node: &Node) -> bool {
+    node.facts.drivers.iter().any(|name| name == DRIVER_3)
+}
+
 /// Returns why a host cannot run this hardware, or `None` if it can.
 pub fn why_unsuitable(node: &Node, hardware: Hardware) -> Option<&'static str> {
     let has_driver = |driver| node.facts.drivers.iter().any(|name| name == driver);

@@ -139,6 +139,9 @@ pub struct Policy {
     /// The time that a leaving member gets for its open connections.
     #[n(6)]
     pub drain_s: u32,
+    /// A new member serves only after its guest has accepted a connection on this port.
+    #[n(7)]
+    pub ready_port: Option<u16>,
 }
 
 impl Default for Policy {
@@ -151,6 +154,7 @@ impl Default for Policy {
             warmup_s: 30,
             grace_s: 300,
             drain_s: 30,
+            ready_port: None,
         }
     }
 }
@@ -315,6 +319,9 @@ pub struct GroupMember {
     /// When its last move ended. It then has the grace time again.
     #[n(5)]
     pub moved_at: Option<TimestampMs>,
+    /// Its guest has accepted a connection on the ready port.
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub has_answered: bool,
 }
 
 impl Record for GroupMember {
@@ -335,6 +342,27 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Sc
 pub fn members(state: &State, group: ScalingGroupId) -> impl Iterator<Item = &GroupMember> {
     let members = state.group_members.range_from((group, InstanceId(0)));
     members.take_while(move |member| member.group == group)
+}
+
+impl GroupMember {
+    /// Returns the port on which its guest has yet to answer.
+    pub fn awaited_port(&self, group: &ScalingGroup) -> Option<u16> {
+        group
+            .policy
+            .ready_port
+            .filter(|_| self.phase == Phase::Starting && !self.has_answered)
+    }
+}
+
+pub(crate) fn confirm_member(
+    state: &mut State,
+    group: ScalingGroupId,
+    instance: InstanceId,
+) -> Result<crate::Outcome, Refusal> {
+    state
+        .group_members
+        .update(&(group, instance), |member| member.has_answered = true);
+    Ok(crate::Outcome::Done)
 }
 
 pub fn count(state: &State, group: &ScalingGroup) -> Counts {

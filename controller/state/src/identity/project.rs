@@ -172,6 +172,7 @@ pub fn used(state: &State, project: &Project) -> Quota {
         addresses: Some(state.addresses.taken(id).records),
         image_mib: Some(crate::storage::upload::bytes(state, project).div_ceil(1024 * 1024)),
         exposed_ports: Some(state.exposed_ports.taken(id).records),
+        names: Some(state.published_names.taken(id).records),
     };
     own.plus(&parent::delegated(state, id))
 }

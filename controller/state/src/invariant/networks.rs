@@ -18,6 +18,7 @@ pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     groups(state, violations);
     elastic_addresses(state, violations);
     uplink_resources(state, violations);
+    published_names(state, violations);
     balancers(state, violations);
     traffic(state, violations);
 }
@@ -170,6 +171,29 @@ fn elastic_addresses(state: &State, violations: &mut Vec<String>) {
     pools.dedup_by(|next, kept| next.overlaps(*kept));
     if pools.len() != state.address_pools.len() {
         violations.push("C3: pools overlap".to_owned());
+    }
+}
+
+/// C25: a name and its claim refer to each other, and there is a proxy to serve it.
+fn published_names(state: &State, violations: &mut Vec<String>) {
+    for published in state.published_names.iter() {
+        let claim = state.name_claims.get(&published.name);
+        let holder = claim.map(|claim| (claim.project, claim.published));
+        if holder != Some((published.project, Some(published.id))) {
+            violations.push(format!("C25: {} lacks the claim to its name", published.id));
+        }
+    }
+    let claimed = state
+        .name_claims
+        .iter()
+        .filter(|claim| claim.published.is_some())
+        .count();
+    if claimed != state.published_names.len()
+        || (claimed > 0 && crate::network::proxy::settings(state).is_none())
+    {
+        violations.push(format!(
+            "C25: {claimed} claims do not fit the names and the proxy"
+        ));
     }
 }
 

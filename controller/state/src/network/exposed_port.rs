@@ -156,31 +156,34 @@ pub fn find(state: &State, target: AddressTarget, service: Service) -> Option<&E
     owned_by(state, target.key()).find(|exposed| exposed.service == service)
 }
 
-/// Returns where the target is, if the service can be exposed there.
-fn check_target<'a>(state: &'a State, command: &ExposePort) -> Result<Place<'a>, Refusal> {
+/// Returns where the target is, if the internet can be led to the service there. `what` names such
+/// ways in, for a refusal.
+pub(super) fn check_target<'a>(
+    state: &'a State,
+    project: ProjectId,
+    target: AddressTarget,
+    service: Service,
+    what: &str,
+) -> Result<Place<'a>, Refusal> {
     // Any port of an instance may be exposed, but only a listener of a load balancer.
-    let listens = match command.target {
+    let listens = match target {
         AddressTarget::Instance(id) => {
-            instance::living(state, command.project, id).map(|_| command.service.port > 0)?
+            instance::living(state, project, id).map(|_| service.port > 0)?
         }
         AddressTarget::LoadBalancer(id) => {
-            let mut listeners = resource::owned::<LoadBalancer>(state, command.project, &id)?
+            let mut listeners = resource::owned::<LoadBalancer>(state, project, &id)?
                 .listeners
                 .iter();
             listeners.any(|listener| {
-                (listener.protocol, listener.port)
-                    == (command.service.protocol(), command.service.port)
+                (listener.protocol, listener.port) == (service.protocol(), service.port)
             })
         }
     };
-    let place = place(state, command.target).expect("it was just found");
-    external::refuse(state, place.network, "exposed ports")?;
+    let place = place(state, target).expect("it was just found");
+    external::refuse(state, place.network, what)?;
     let mut hosts = network::hosts(state, place.network).filter_map(|id| state.nodes.get(&id));
     let why = if !listens {
-        format!(
-            "has no listener on {}; expose one of its listeners",
-            command.service
-        )
+        format!("has no listener on {service}; expose one of its listeners")
     } else if !subnet::has_internet(state, place.network, place.address) {
         "is in a subnet without internet access; attach a gateway and set a route first".to_owned()
     } else if hosts.any(|host| !host.trust.gone && !has_current_agent(host)) {
@@ -188,7 +191,7 @@ fn check_target<'a>(state: &'a State, command: &ExposePort) -> Result<Place<'a>,
     } else {
         return Ok(place);
     };
-    Err(target_conflict(command.target, place.name, why))
+    Err(target_conflict(target, place.name, why))
 }
 
 fn target_conflict(target: AddressTarget, name: &Name, why: String) -> Refusal {
@@ -256,7 +259,13 @@ fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32
 
 /// Exposes a service. If it is exposed already on a port that fits the request, nothing changes.
 pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome, Refusal> {
-    let place = check_target(state, command)?;
+    let place = check_target(
+        state,
+        command.project,
+        command.target,
+        command.service,
+        "exposed ports",
+    )?;
     let subject = Subject::ExposedPort(command.id);
     if let Some(existing) = find(state, command.target, command.service) {
         let why = format!(

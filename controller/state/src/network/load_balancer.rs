@@ -2,7 +2,9 @@
 
 mod change;
 pub(crate) mod command;
+pub mod edge;
 mod health;
+mod update;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::TARGETS_PER_LOAD_BALANCER_MAX;
@@ -24,6 +26,7 @@ pub(crate) use change::{
 };
 use health::forget_verdicts;
 pub(crate) use health::{forget_of_instance, report};
+pub(crate) use update::update;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Listener {
@@ -49,6 +52,29 @@ pub struct HealthCheck {
     /// Number of consecutive equal results that change a target's health.
     #[n(2)]
     pub threshold: u8,
+}
+
+/// The settings that need agents of 0.4.0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Options {
+    /// If it is not empty, the health check is an HTTP request for this path.
+    #[n(0)]
+    pub health_path: String,
+    #[n(1)]
+    pub keeps_client_address: bool,
+    #[n(2)]
+    pub applies_security_groups: bool,
+}
+
+impl Options {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// A target that sees its client's address cannot tell that flow from a direct one.
+    pub fn is_filtered(&self) -> bool {
+        self.applies_security_groups || self.keeps_client_address
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -81,6 +107,11 @@ pub struct LoadBalancer {
     /// Log index of the last change.
     #[n(10)]
     pub revision: u64,
+    /// The host on which its public address stays. See [`edge`].
+    #[n(11)]
+    pub edge: Option<NodeId>,
+    #[cbor(n(12), skip_if = "Options::is_default")]
+    pub options: Options,
 }
 
 owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name, refers: references);
@@ -209,9 +240,12 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     }
 }
 
-/// The host that announces the elastic address: the reachable host with the lowest id among those
-/// with a healthy target, or else among those with any target.
+/// The host that announces the public address. Without an edge, that is the reachable host with the
+/// lowest id among those with a healthy target, or else among those with any target.
 pub fn announcer(state: &State, balancer: &LoadBalancer) -> Option<NodeId> {
+    if balancer.edge.is_some() {
+        return balancer.edge;
+    }
     let mut healthy: Option<NodeId> = None;
     let mut any: Option<NodeId> = None;
     let lower = |best: Option<NodeId>, node| Some(best.map_or(node, |best| best.min(node)));

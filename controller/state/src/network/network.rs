@@ -252,6 +252,21 @@ pub(crate) fn has_current_agents(state: &State, id: NetworkId) -> bool {
         .all(crate::compute::hardware::has_current_agent)
 }
 
+/// Refuses a setting of this resource that an older agent in the network would ignore.
+pub(crate) fn require_agents_of_0_4(
+    state: &State,
+    id: NetworkId,
+    kind: Kind,
+    name: &Name,
+) -> Result<(), Refusal> {
+    let mut hosts = hosts(state, id).filter_map(|node| state.nodes.get(&node));
+    if hosts.all(|host| host.trust.gone || crate::compute::hardware::has_agent_of_0_4(host)) {
+        return Ok(());
+    }
+    let why = "shares its network with a host whose agent is older than 0.4.0; ask the operator";
+    Err(Refusal::conflict(kind, name, why))
+}
+
 /// Returns the security groups of the network's ports, in id order.
 pub fn groups(state: &State, id: NetworkId) -> impl Iterator<Item = SecurityGroupId> {
     let keys = (id, SecurityGroupId(0))..=(id, SecurityGroupId(u64::MAX));

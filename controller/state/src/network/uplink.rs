@@ -18,7 +18,9 @@ use nube_types::{Name, NetworkId, NodeId, ProjectId};
 use self::external::{External, Lan};
 use self::port_range::{PortRange, Ports};
 use crate::cluster::event::Note;
+use crate::compute::hardware::has_agent_of_0_4;
 use crate::compute::hardware::has_current_agent;
+use crate::network::{load_balancer, proxy};
 use crate::network::{nat_gateway, network, subnet};
 use crate::table::Record;
 use crate::{Kind, Node, Outcome, Refusal, State, resource};
@@ -81,6 +83,8 @@ pub struct Links {
 pub enum Entry {
     Address(u32),
     Prefix(PublicPrefix),
+    /// The proxy for published names.
+    Proxy,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -122,19 +126,21 @@ impl Uplink {
     pub fn link_mtu(&self) -> u32 {
         self.guest_mtu() + OVERLAY_BYTES
     }
+}
 
-    /// Returns each public address and prefix that enters through a host, with that host.
-    fn edges(&self) -> impl Iterator<Item = (Entry, NodeId)> {
-        let addresses = self
-            .port_ranges
-            .iter()
-            .map(|range| (Entry::Address(range.ports.address), range.node));
-        let prefixes = self
-            .prefixes
-            .iter()
-            .filter_map(|(prefix, edge)| Some((Entry::Prefix(*prefix), (*edge)?)));
-        addresses.chain(prefixes)
-    }
+/// Returns each entry that is on one host, with that host.
+fn hosted_entries(state: &State) -> impl Iterator<Item = (Entry, NodeId)> {
+    let uplink = current(state);
+    let addresses = uplink
+        .port_ranges
+        .iter()
+        .map(|range| (Entry::Address(range.ports.address), range.node));
+    let prefixes = uplink
+        .prefixes
+        .iter()
+        .filter_map(|(prefix, edge)| Some((Entry::Prefix(*prefix), (*edge)?)));
+    let proxy = proxy::settings(state).map(|settings| (Entry::Proxy, settings.edge));
+    addresses.chain(prefixes).chain(proxy)
 }
 
 /// Returns the networks that use an entry, each with its number of users.
@@ -156,25 +162,30 @@ pub fn uses(state: &State, network: NetworkId, entry: Entry) -> bool {
         .contains_key(&(entry, network))
 }
 
-/// Returns the edges of a network, including those of its NAT gateways. A host may appear twice.
+/// Returns the edges of a network, including those of its NAT gateways and load balancers. A host
+/// may appear twice.
 pub fn edges(state: &State, network: NetworkId) -> impl Iterator<Item = NodeId> {
-    let uplink_edges = current(state)
-        .edges()
+    let uplink_edges = hosted_entries(state)
         .filter(move |&(entry, _)| uses(state, network, entry))
         .map(|(_, edge)| edge);
     let gateways = nat_gateway::owned_by(state, (Kind::Network, network.0));
-    uplink_edges.chain(gateways.map(|gateway| gateway.edge))
+    let balancers = load_balancer::of_network(state, network);
+    uplink_edges
+        .chain(gateways.map(|gateway| gateway.edge))
+        .chain(balancers.filter_map(|balancer| balancer.edge))
 }
 
 /// Returns the networks of which a host is an edge. A network may appear twice.
 pub(crate) fn entering_at(state: &State, node: NodeId) -> impl Iterator<Item = NetworkId> {
-    let uplink_networks = current(state)
-        .edges()
+    let uplink_networks = hosted_entries(state)
         .filter(move |&(_, edge)| edge == node)
         .flat_map(|(entry, _)| users(state, entry))
         .map(|(network, _)| network);
     let gateways = nat_gateway::owned_by(state, (Kind::Node, node.0));
-    uplink_networks.chain(gateways.map(|gateway| gateway.network))
+    let balancers = load_balancer::edge::announced_by(state, node);
+    uplink_networks
+        .chain(gateways.map(|gateway| gateway.network))
+        .chain(balancers.map(|balancer| balancer.network))
 }
 
 /// Returns why a host cannot take an instance of this network and type, or `None` if it can.
@@ -184,7 +195,15 @@ pub fn why_unsuitable(
     network: NetworkId,
     instance_type: &str,
 ) -> Option<&'static str> {
-    if !has_current_agent(node) && needs_current_agent(state, network, instance_type) {
+    let needs_0_4 = || {
+        uses(state, network, Entry::Proxy)
+            || load_balancer::of_network(state, network)
+                .any(|balancer| !balancer.options.is_default())
+    };
+    let is_too_old = (!has_current_agent(node)
+        && needs_current_agent(state, network, instance_type))
+        || (!has_agent_of_0_4(node) && needs_0_4());
+    if is_too_old {
         return Some("its agent is too old for this network or type");
     }
     let external = external::of_network(state, network)?;
@@ -210,10 +229,12 @@ fn needs_current_agent(state: &State, id: NetworkId, instance_type: &str) -> boo
         || instance_type.is_some_and(|instance_type| instance_type.bandwidth_mbit.is_some())
 }
 
-/// Updates the edges of port ranges and NAT gateways. Call it after a host has come or gone.
+/// Updates the edges of port ranges, NAT gateways and load balancers. Call it after a host has come
+/// or gone.
 pub(crate) fn follow_hosts(state: &mut State) {
     port_range::follow_hosts(state);
     nat_gateway::follow_hosts(state);
+    load_balancer::edge::follow_hosts(state);
 }
 
 /// Returns the hosts that lack the interface of an external network.
@@ -237,7 +258,7 @@ pub(crate) fn check_agents(state: &State) -> Result<(), Refusal> {
 }
 
 /// Refuses a host that cannot be an edge.
-fn check_edge(state: &State, id: NodeId) -> Result<(), Refusal> {
+pub(super) fn check_edge(state: &State, id: NodeId) -> Result<(), Refusal> {
     let node = state.nodes.get(&id).filter(|node| !node.trust.gone);
     let facts = &node.ok_or_else(|| resource::absent::<Node>(&id))?.facts;
     let why = "has no overlay address; set `overlay_address` in its agent's configuration";

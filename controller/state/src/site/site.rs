@@ -7,6 +7,7 @@ use nube_types::TimestampMs;
 
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
+use crate::network::proxy;
 use crate::site::{mail, webhook};
 use crate::table::Record;
 use crate::{Kind, Outcome, Refusal, RoleBinding, State};
@@ -179,8 +180,12 @@ impl Record for Certificate {
 
 impl Site {
     /// Returns the URL without its scheme and port. With ACME, it is not an IP address.
-    fn domain(&self) -> Option<&str> {
-        self.url.trim_start_matches("https://").split(':').next()
+    pub fn domain(&self) -> Option<&str> {
+        self.url
+            .trim_start_matches("https://")
+            .split(':')
+            .next()
+            .filter(|name| !name.is_empty())
     }
 
     /// Returns the name under which customers know the site.
@@ -245,6 +250,9 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
     if site.url.is_empty() && (!site.acme.is_empty() || site.provider.is_some()) {
         let rule = "ACME and an identity provider need the site's address; set it first";
         return Err(Refusal::invalid("url", rule));
+    }
+    if let Some(proxy) = proxy::settings(state) {
+        proxy::check_apart("url", &proxy.domain, site.domain())?;
     }
     let has_new_server = site.mail != old.mail;
     // A certificate is dropped with its domain. After a change of the directory, it serves until a

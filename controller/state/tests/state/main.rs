@@ -9,6 +9,7 @@ mod hash_check;
 mod image;
 mod limits;
 mod property;
+mod published_name;
 mod routes;
 mod script;
 mod session;

@@ -237,7 +237,7 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 21] = [
+const CONSEQUENCES: [&str; 24] = [
     "backup.damaged",
     "backup.repaired",
     "backup.suspect",
@@ -253,6 +253,9 @@ const CONSEQUENCES: [&str; 21] = [
     "operation.cancelled",
     "operation.failed",
     "operation.succeeded",
+    "published_name.certificate",
+    "published_name.failed",
+    "published_name.lost",
     "scaling_group.failure",
     "scaling_group.replace",
     "scaling_group.scale",
@@ -292,6 +295,9 @@ fn is_internal(command: &Command) -> bool {
             | Command::StepScalingGroup(_)
             | Command::AutoscaleGroup(_)
             | Command::RecordOrder(_)
+            | Command::RecordProxyAccount(..)
+            | Command::RecordNameCheck(_)
+            | Command::ConfirmMember(..)
             | Command::LogIn(_)
             | Command::RefuseLogin(_)
             | Command::ReportTask(..)

@@ -2,6 +2,7 @@
 //! certificates and messages. Only the leader has their facts. Performs no I/O.
 
 use nube_proto::v1::ClusterBackupSchedule;
+use nube_proto::v1::SharedDomain;
 
 use super::{Check, named};
 use crate::text::{plural, time};
@@ -14,8 +15,10 @@ const WEBHOOKS: &str = "webhooks";
 const HEARTBEAT: &str = "heartbeat";
 pub const CA_CERTIFICATE: &str = "cluster's CA";
 pub const API_CERTIFICATE: &str = "API certificate";
+pub const WILDCARD_CERTIFICATE: &str = "names' certificate";
+const PUBLISHED_NAMES: &str = "published names";
 /// The names of all checks here.
-pub(super) const NAMES: [&str; 7] = [
+pub(super) const NAMES: [&str; 9] = [
     DISK_BACKUPS,
     DAMAGED_FILES,
     CLUSTER_BACKUPS,
@@ -23,6 +26,8 @@ pub(super) const NAMES: [&str; 7] = [
     HEARTBEAT,
     CA_CERTIFICATE,
     API_CERTIFICATE,
+    WILDCARD_CERTIFICATE,
+    PUBLISHED_NAMES,
 ];
 /// Three weeks leave time to get a new certificate.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
@@ -105,4 +110,33 @@ pub fn heartbeat(is_paused: bool, error: Option<&str>) -> Option<Check> {
         (false, None) => return None,
     };
     Some(Check::warn(AREA, HEARTBEAT, found, todo))
+}
+
+/// Takes whether the proxy's host answers, and each name whose orders fail, with its problem.
+pub fn published_names(
+    domain: &SharedDomain,
+    has_edge: bool,
+    failing: &[(String, String)],
+) -> Option<Check> {
+    if !has_edge && domain.published_names > 0 {
+        let found = format!("host `{}`, which serves them, does not answer", domain.node);
+        let todo = format!(
+            "bring it back, or lead the domain to another host and run `cloudctl uplink set-domain {} --node HOST`",
+            domain.name
+        );
+        return Some(Check::fail(AREA, PUBLISHED_NAMES, found, todo));
+    }
+    if !domain.problem.is_empty() {
+        let found = format!("no certificate can be ordered: {}", domain.problem);
+        let todo = "the orders are repeated; with a wildcard certificate, most names need none";
+        return Some(Check::warn(AREA, PUBLISHED_NAMES, found, todo));
+    }
+    let (_, first_problem) = failing.first()?;
+    let found = format!(
+        "orders fail for {}: {first_problem}",
+        plural(failing.len(), "name")
+    );
+    let todo = "check the domain's wildcard record, and that port 80 of its host is open";
+    let names = named(failing.iter().map(|(name, _)| name.as_str()));
+    Some(Check::warn(AREA, PUBLISHED_NAMES, found, todo).affecting(names))
 }

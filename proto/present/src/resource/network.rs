@@ -5,6 +5,7 @@ pub mod exposed_port;
 pub mod load_balancer;
 pub mod network;
 pub mod prefix_list;
+pub mod published_name;
 pub mod route;
 pub mod security_group;
 pub mod subnet;

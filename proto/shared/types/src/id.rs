@@ -74,11 +74,12 @@ kinds! {
     34: PrefixList "prefix_list";
     35: LaunchTemplate "launch_template";
     36: NetworkAcl "network_acl";
+    37: PublishedName "published_name";
 }
 
 impl Kind {
     /// The kinds that can have labels.
-    pub const LABELED: [Self; 23] = [
+    pub const LABELED: [Self; 24] = [
         Self::Instance,
         Self::Image,
         Self::Snapshot,
@@ -102,6 +103,7 @@ impl Kind {
         Self::PrefixList,
         Self::LaunchTemplate,
         Self::NetworkAcl,
+        Self::PublishedName,
     ];
 
     /// Whether an AWS tool may have named a zone when it created such a resource with labels.
@@ -265,6 +267,10 @@ typed_id!(
 typed_id!(
     /// A public port that leads to an instance or a load balancer.
     ExposedPortId, "port-"
+);
+typed_id!(
+    /// A DNS name under which the web reaches an instance or a load balancer.
+    PublishedNameId, "name-"
 );
 typed_id!(
     /// A public address through which private subnets reach the internet.

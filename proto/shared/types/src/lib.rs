@@ -9,6 +9,7 @@ pub mod amount;
 pub mod digest;
 pub mod email;
 pub mod hardware;
+pub mod hostname;
 pub mod id;
 pub mod key;
 pub mod label;

@@ -312,6 +312,22 @@ pub const LINK_MTU_MAX: u32 = 9000;
 /// Each is a rule that the first packet of a connection passes.
 pub const EXPOSED_PORTS_PER_NETWORK_MAX: usize = 500;
 pub const EXPOSED_PORTS_PER_LAUNCH_MAX: usize = 8;
+/// All of them are in one record, which each host of the network gets at every change.
+pub const NAMES_PER_NETWORK_MAX: usize = 500;
+/// Each takes up to eight entries in the proxy's memory. Further ranges let nobody in.
+pub const CLIENT_RANGES_PER_NAME_MAX: usize = 512;
+/// Links to a name outlive it, and must not lead to another project's site.
+pub const NAME_RESERVATION_MS: u64 = 30 * 86_400_000;
+/// A project that gives up more names than this loses its oldest reservations.
+pub const RESERVED_NAMES_PER_PROJECT_MAX: usize = 100;
+/// A mistake in a domain's DNS records must not take its site down before somebody can react.
+pub const DOMAIN_PROOF_GRACE_MS: u64 = 3 * 86_400_000;
+/// The proxy takes a certificate and its key in one command of 16 KiB.
+pub const CERTIFICATE_BYTES_MAX: usize = 14 << 10;
+/// A classroom behind one address opens about six connections for each browser.
+pub const PROXY_CONNECTIONS_PER_CLIENT_MAX: u32 = 256;
+/// One slow site must not take all of the proxy's connections.
+pub const PROXY_REQUESTS_PER_NAME_MAX: u32 = 2_000;
 /// Of port ranges, of IPv6 prefixes and of external networks. Every network's settings list them.
 pub const UPLINK_ENTRIES_MAX: usize = 64;
 pub const BANDWIDTH_MBIT_MAX: u32 = 100_000;

@@ -22,6 +22,12 @@ pub const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 pub const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 /// Address of the DNS resolver, the same as in a VPC of EC2.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 253);
+/// The addresses from which guests get the requests for their published names.
+pub const PROXY: Ipv4Prefix = Ipv4Prefix::fixed([169, 254, 63, 2], 31);
+/// The source of the requests that wake a guest and keep it awake.
+pub const PROXY_WAKING: Ipv4Addr = Ipv4Addr::new(169, 254, 63, 2);
+/// The source of the requests from clients that the guest's sleep policy excludes.
+pub const PROXY_QUIET: Ipv4Addr = Ipv4Addr::new(169, 254, 63, 3);
 /// IPv6 gateway of every guest, valid only on its own link.
 pub const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 

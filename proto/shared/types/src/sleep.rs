@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::net::IpPrefix;
+use crate::net::{IpPrefix, PROXY, PROXY_WAKING};
 
 /// CPU use above this percentage of one vCPU keeps an instance awake.
 pub const CPU_PERCENT_DEFAULT: u32 = 10;
@@ -58,10 +58,14 @@ impl Policy {
                 .iter()
                 .any(|&(first, last)| (first..=last).contains(&port))
         });
-        let admits_source = self
-            .sources
-            .as_ref()
-            .is_none_or(|prefixes| prefixes.iter().any(|prefix| prefix.has(source)));
+        let admits_source = match source {
+            // The proxy has compared its client's address, and shows the result by its own.
+            IpAddr::V4(address) if PROXY.has(address) => address == PROXY_WAKING,
+            _ => self
+                .sources
+                .as_ref()
+                .is_none_or(|prefixes| prefixes.iter().any(|prefix| prefix.has(source))),
+        };
         admits_port && admits_source
     }
 }

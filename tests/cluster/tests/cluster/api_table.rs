@@ -27,7 +27,7 @@ AccessKeyService: CreateSession s, EndSession s, GetAwsCredentials s, RotateAcce
 AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, DisassociateAddress m
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
-AgentService: Attach A, FetchBlob A, Session A
+AgentService: Attach A, FetchBlob A, FetchCertificate A, Session A
 AwsService: GetAwsSettings v, UpdateAwsSettings a
 BackupService: CreateBackup m, DeleteBackup m, DeleteBackupSchedule m, GetBackup v, ListBackups v
 BackupService: AcknowledgeBackup m, ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
@@ -45,6 +45,7 @@ ClusterService: SetMemberAddress a, SetNodeCeiling a
 ClusterService: AdoptDisk a, ConfirmClock a, DiscardDisk a, ListDifferences o, TransferLeadership o
 EventService: ListEvents v
 ExposedPortService: ExposePort m, ListExposedPorts v, UnexposePort m
+PublishedNameService: GetPublishedName v, ListPublishedNames v, PublishName m, UnpublishName m
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
 ImageService: PreviewImage m, RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
 InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstance v
@@ -62,7 +63,7 @@ LabelService: GetLabels v, SetLabels m
 LaunchTemplateService: CreateLaunchTemplate m, DeleteLaunchTemplate m, ListLaunchTemplates v
 LaunchTemplateService: ListLaunchTemplateVersions m, UpdateLaunchTemplate m
 LoadBalancerService: CreateLoadBalancer m, DeleteLoadBalancer m, GetLoadBalancer v
-LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
+LoadBalancerService: ListLoadBalancers v, SetTargetDraining m, UpdateLoadBalancer m
 LoginService: AcceptLink *, BeginProviderLogin *, FinishProviderLogin *, GetLink *, LogIn *
 LoginService: LogInTerminal *, RequestReset *
 LoginService: ApproveTerminal s, ChangeLoginSettings s, GetLoginSettings s

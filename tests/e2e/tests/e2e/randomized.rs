@@ -111,7 +111,7 @@ const RARE: [(&str, Action); 26] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 19] = [
+const ONCE: [Once; 20] = [
     ("teach", classes::teach),
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
@@ -126,6 +126,7 @@ const ONCE: [Once; 19] = [
     ("upload", imports::upload),
     ("limit_waking", options::limit_waking),
     ("expose_more", options::expose_more),
+    ("publish", options::publish),
     ("revoke_lan", options::revoke_lan),
     ("power_off", options::power_off),
     ("fail_over", restores::fail_over),

@@ -176,7 +176,10 @@ impl World {
                     }
                 }
                 // Simulated hosts have no networks or boot snapshots.
-                HubOutput::Networks(_) | HubOutput::Warm(_) | HubOutput::Mismatch(_) => {}
+                HubOutput::Networks(_)
+                | HubOutput::Proxy(_)
+                | HubOutput::Warm(_)
+                | HubOutput::Mismatch(_) => {}
                 HubOutput::Storage(desired) => self.desire_storage(agent, desired),
                 HubOutput::Sleep(orders) => self.agents[agent].host.sleepers.apply_settings(orders),
                 HubOutput::Lease(held) => self.core(agent, Input::Lease(held)),

@@ -98,6 +98,7 @@ fn quota(random: &mut StdRng) -> Quota {
         addresses: Some(1),
         image_mib: Some(8 * 1024),
         exposed_ports: Some(2),
+        names: Some(1),
     }
 }
 

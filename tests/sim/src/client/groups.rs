@@ -60,6 +60,7 @@ fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -
             warmup_s: Some(random.random_range(0..3)),
             // Below the time that a run has to converge.
             grace_s: Some(30),
+            ready_port: random.random_bool(0.3).then_some(22),
             ..PolicyChange::default()
         },
         desired: Some(random.random_range(0..=SIZE_MAX)),
@@ -81,5 +82,6 @@ fn update(random: &mut StdRng, group: &ScalingGroup) -> Command {
         ssh_keys: None,
         if_revision: random.random_bool(0.2).then_some(group.revision),
         template: None,
+        replaces_members: random.random_bool(0.1),
     }))
 }

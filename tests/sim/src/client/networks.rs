@@ -94,6 +94,7 @@ pub fn draw(
         46 => duplicate_key(random, state, project, fresh)?,
         47..=58 => super::uplink::draw(random, state, network)?,
         59..=68 => super::tools::draw(random, state, network, fresh)?,
+        69..=80 => super::names::draw(random, state, network, fresh)?,
         _ => return None,
     };
     let kind = match command {

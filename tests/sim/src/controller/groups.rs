@@ -26,6 +26,9 @@ impl World {
                     cpu_percent: 90,
                 }));
             }
+            let silent = nube_state::compute::scaling_group::members(state, group.id)
+                .filter(|member| member.awaited_port(group).is_some());
+            commands.extend(silent.map(|member| Command::ConfirmMember(group.id, member.instance)));
             // As after a proposal that timed out and then commits.
             let is_repeated = self.busy && random.random_bool(0.2);
             let mut identify = || {

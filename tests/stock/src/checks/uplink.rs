@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 
+use crate::cluster::CONTAINER;
 use crate::host::{ADDRESS, Host};
 
 fn greets(host: &Host, address: &serde_json::Value, port: impl std::fmt::Display) -> Result<()> {
@@ -56,4 +57,37 @@ pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
     )?;
     greets(host, &shown["ipv6"], 22)?;
     host.run("cloudctl delete shop --wait").map(drop)
+}
+
+/// A tenant's name with the operator's certificate, and the console, both on port 443.
+pub fn name_and_console_share_port_443(host: &Host) -> Result<()> {
+    host.run(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=apps \
+            -addext 'subjectAltName=DNS:*.apps.example.org' -keyout apps.key -out apps.pem
+        cloudctl site set --url https://cloud.example.com
+        cloudctl uplink set-domain apps.example.org --certificate apps.pem --key apps.key --share-console
+        cloudctl security-group add-rule default --protocol tcp --port 8081 --from 0.0.0.0/0",
+    )?;
+    let serve = "mkdir /tmp/www; echo welcome >/tmp/www/index.html; httpd -p 8081 -h /tmp/www </dev/null >/dev/null 2>&1";
+    host.run(&format!("cloudctl ssh {CONTAINER} -- '{serve}'; ip -n outside route replace {ADDRESS} via 198.19.0.1"))?;
+    let url = host.run(&format!("cloudctl publish {CONTAINER} 8081"))?;
+    let curl = format!("ip netns exec outside curl -fsS --connect-to ::{ADDRESS}:");
+    let site_answers = || {
+        host.wait_for(&format!(
+            "{curl} --cacert apps.pem {} | grep welcome",
+            url.trim()
+        ))
+    };
+    site_answers()?;
+    host.run(&format!(
+        "{curl} --insecure https://cloud.example.com/login | grep -i 'log in'"
+    ))?;
+    // The proxy must outlive the agent's service.
+    host.run("systemctl stop cloud-agent")?;
+    let without_agent = host.run(&format!(
+        "{curl} --cacert apps.pem {} | grep welcome",
+        url.trim()
+    ));
+    host.run("systemctl start cloud-agent")?;
+    without_agent.and(site_answers()).map(drop)
 }

@@ -15,7 +15,8 @@ use super::{
     MEMORY, Machine, Offer, POLL, addresses, failed, fault, mirrored, set_capabilities, socket_for,
 };
 use crate::error::DriverError;
-use crate::host::{conntrack, fingerprint};
+use crate::host::fingerprint;
+use crate::network::flows;
 use crate::runtime::qemu::copy::STAT_BLOCK_BYTES;
 use crate::runtime::qemu::cpu::Cpu;
 use crate::runtime::qemu::{Qemu, volume};
@@ -124,19 +125,18 @@ impl Qemu {
             return Err(explain(error));
         }
         nube_failpoint::reach("move-sent");
-        let port = &record.spec.port;
         let guest_addresses = addresses(&record.spec.port);
-        let flows = self
+        let namespace = self
             .host
             .networks
-            .namespace(port.network_number)
-            .run(conntrack::read)
+            .namespace(record.spec.port.network_number);
+        let flows = namespace
+            .run(move || flows::following(&guest_addresses))
             .await;
         let flows = flows.inspect_err(
             |error| tracing::warn!(%error, "a VM moves without its conntrack entries"),
         );
-        let mut flows = flows.unwrap_or_default();
-        flows.retain(|flow| flow.follows(&guest_addresses));
+        let flows = flows.unwrap_or_default();
         transfer::send(&mut link, &flows).await.map_err(fault)?;
         if acceptance == Acceptance::WithHistory {
             history.send(&mut link).await.map_err(fault)?;

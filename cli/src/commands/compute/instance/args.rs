@@ -87,6 +87,10 @@ pub struct Launch {
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     pub expose: Vec<String>,
 
+    /// Give the web server on this port a name with HTTPS, as `cloudctl publish` does.
+    #[arg(long, value_name = "PORT", value_parser = crate::args::parse_port)]
+    pub publish: Option<u32>,
+
     /// Use only this node. Requires the cluster admin role.
     #[arg(long, value_name = "NODE", add = complete::names("node"))]
     pub node: Option<String>,

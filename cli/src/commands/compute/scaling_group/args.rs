@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use nube_present::resource::compute::scaling_group::{parse_target, parse_time};
+use nube_present::resource::compute::scaling_group::{parse_ready_port, parse_target, parse_time};
 
 use crate::args::{Confirm, parse_seconds};
 use crate::commands::compute::instance::args::Template;
@@ -17,7 +17,7 @@ pub enum ScalingGroup {
     /// Members are spread over zones and hosts, and are replaced when they become unhealthy. Their
     /// disks are deleted with them, so keep data elsewhere.
     #[command(after_help = "Examples:
-  cloudctl scaling-group create workers micro --size 3
+  cloudctl scaling-group create workers micro --size 3 --ready-port 22
   cloudctl scaling-group create web debian-12 --user-data web.sh --load-balancer web --cpu-target 60")]
     Create(Box<Create>),
     /// Change a group's limits, timing or template.
@@ -61,7 +61,7 @@ pub struct Create {
     #[arg(long, value_name = "N", visible_alias = "desired")]
     pub size: Option<u32>,
     /// Make the members its targets. Its health check decides their health; without one, a member is
-    /// healthy while it runs.
+    /// healthy while it runs, unless it has a --ready-port.
     #[arg(long, value_name = "NAME", add = complete::names("load_balancer"))]
     pub load_balancer: Option<String>,
     /// Spread the members over these zones or subnets.
@@ -96,6 +96,9 @@ pub struct Update {
     /// The keys of members that are launched from now on; repeat for several.
     #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
     pub ssh_keys: Vec<String>,
+    /// Replace all members in turn, as a new image would.
+    #[arg(long)]
+    pub replace_members: bool,
     /// Exit with 5 and change nothing if the group has changed since this revision.
     #[arg(long, value_name = "REVISION")]
     pub if_revision: Option<u64>,
@@ -142,6 +145,10 @@ pub struct Policy {
     /// How long a leaving member keeps its load balancer connections. Initially 30s.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub drain: Option<u32>,
+    /// A new member is healthy only after its guest has accepted a connection on this TCP port, such
+    /// as 80 or 22. Initially `off`.
+    #[arg(long, value_name = "PORT", value_parser = parse_ready_port)]
+    pub ready_port: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Args)]

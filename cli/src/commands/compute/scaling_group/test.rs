@@ -14,6 +14,7 @@ fn web() -> ScalingGroup {
         name: "web".into(),
         desired: 3,
         policy: Some(ScalingPolicy {
+            ready_port: None,
             min: Some(2),
             max: Some(10),
             cpu_target_percent: Some(60),

@@ -117,6 +117,9 @@ pub struct Settings {
     /// Exposed ports.
     #[arg(long, value_name = "N", value_parser = parse_count)]
     exposed_ports: Option<u64>,
+    /// Published names.
+    #[arg(long = "names", value_name = "N", value_parser = parse_count)]
+    published_names: Option<u64>,
 }
 
 impl Settings {
@@ -147,6 +150,7 @@ impl Settings {
             addresses: self.addresses,
             image_mib: self.image_mib,
             exposed_ports: self.exposed_ports,
+            names: self.published_names,
         }
     }
 }

@@ -166,4 +166,7 @@ pub struct Quota {
     /// Exposed ports, at least 1.
     #[arg(long, value_name = "N", value_parser = parse_addresses)]
     pub exposed_ports: Option<u64>,
+    /// Published names, at least 1.
+    #[arg(long, value_name = "N", value_parser = parse_addresses)]
+    pub names: Option<u64>,
 }

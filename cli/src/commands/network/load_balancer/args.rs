@@ -13,6 +13,7 @@ use crate::complete;
 #[derive(Debug, Subcommand)]
 pub enum LoadBalancer {
     Create(Create),
+    Update(Update),
     /// List the project's load balancers.
     #[command(visible_alias = "ls")]
     List(crate::args::Filter),
@@ -43,7 +44,7 @@ pub enum LoadBalancer {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   cloudctl load-balancer create front --listener tcp:80:8080 \\
-    --target-label app=web --address www")]
+    --target-label app=web --address www --keep-client-address")]
 pub struct Create {
     /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
     pub name: String,
@@ -68,6 +69,36 @@ pub struct Create {
     #[arg(long, value_name = "ADDRESS", add = complete::names("address"))]
     pub address: Option<String>,
 
+    #[command(flatten)]
+    pub options: Options,
+}
+
+/// Change a load balancer. What you do not name stays, and open connections continue.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: cloudctl load-balancer update front --health-path /health")]
+pub struct Update {
+    /// Name or id.
+    #[arg(add = complete::names("load_balancer"))]
+    pub load_balancer: String,
+
+    /// Replace all listeners; repeat for several.
+    #[arg(long = "listener", value_name = "LISTENER", value_parser = parse_listener)]
+    pub listeners: Vec<Listener>,
+
+    /// Replace all target labels; repeat to require several.
+    #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    pub target_labels: Vec<Labels>,
+
+    /// Elastic address to listen on; '' for none. The earlier one stays allocated.
+    #[arg(long, value_name = "ADDRESS", add = complete::names("address"))]
+    pub address: Option<String>,
+
+    #[command(flatten)]
+    pub options: Options,
+}
+
+#[derive(Debug, Args)]
+pub struct Options {
     /// TCP port that targets must accept connections on. Default: the first
     /// listener's target port.
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
@@ -80,6 +111,19 @@ pub struct Create {
     /// Consecutive check results needed to change a target's health, 1 to 10. [default: 2]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10))]
     pub health_threshold: Option<u32>,
+
+    /// Check with an HTTP GET of this path, which must give a status from 200 to 399; '' only
+    /// connects.
+    #[arg(long, value_name = "PATH")]
+    pub health_path: Option<String>,
+
+    /// Targets see the client's address instead of a host's. Their security groups then apply.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub keep_client_address: Option<bool>,
+
+    /// Apply the targets' security groups to the client's address. Otherwise every client passes.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub apply_security_groups: Option<bool>,
 }
 
 /// One target of one load balancer.

@@ -20,6 +20,7 @@ use crate::action::Done;
 use crate::pages::billing::budget;
 use crate::pages::identity::ssh_key;
 use crate::pages::label;
+use crate::pages::network::published_name;
 use crate::pages::network::security_group;
 use crate::pages::network::security_group::public;
 use crate::pages::storage::image;
@@ -137,6 +138,7 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
         zone: visit.get("zone"),
         public_address: has_own_address.then_some(true),
         expose: exposed.iter().map(ToString::to_string).collect(),
+        publish_port: published_port(visit)?.unwrap_or_default().into(),
         user_data: user_data.into(),
         labels: label::parse(visit)?,
         on_host_failure: on_host_failure.into(),
@@ -157,9 +159,19 @@ fn public_ports(visit: &Visit) -> Result<Vec<public::Port>> {
     Ok(visit.parse("expose", public::parse)?.unwrap_or_default())
 }
 
+fn published_port(visit: &Visit) -> Result<Option<u16>> {
+    visit.parse("publish_port", nube_types::port::parse)
+}
+
 async fn launch(visit: Visit) -> Result<Done> {
     let mut request = request(&visit)?;
-    let ports = public_ports(&visit)?;
+    let mut ports = public_ports(&visit)?;
+    ports.extend(published_port(&visit)?.map(|number| public::Port {
+        number,
+        protocol: "tcp",
+    }));
+    ports.sort();
+    ports.dedup();
     let mut open_group = None;
     if !ports.is_empty() {
         if request.security_groups.is_empty() {
@@ -312,9 +324,12 @@ async fn form(visit: Visit) -> Result<Form> {
     form = match keys_field(&visit).await? {
         Some(keys) => form.field(keys),
         None => form.note(ssh_key::offer(
-            "Without one, you log in through the terminal only.",
+            "Without one, you log in through the terminal in your browser.",
         )),
     };
+    if let Some(domain) = published_name::domain(&visit).await? {
+        form = form.field(publish_field(&domain));
+    }
     form = main_fields().into_iter().fold(form, Form::field);
     let advanced = advanced_fields(&visit)
         .await?
@@ -322,7 +337,10 @@ async fn form(visit: Visit) -> Result<Form> {
         .map(Field::advanced);
     let form = advanced.fold(form, Form::field);
     let mut summary = summary(&preview);
-    if visit.is_checked("expose") || visit.is_checked("backups") {
+    if ["expose", "publish_port", "backups"]
+        .iter()
+        .any(|name| visit.is_checked(name))
+    {
         summary.push(Part::text(
             "Unlike this form, the command neither opens the firewall nor schedules backups.",
         ));
@@ -353,16 +371,19 @@ pub async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
     })
 }
 
+fn publish_field(domain: &str) -> Field {
+    Field::text("publish_port", "Give its website on this port a web address")
+.help(format!("Enter 80 for a web server. It gets a name below `{domain}`, and the firewall is opened for it.")).flag("--publish")
+}
+
 fn main_fields() -> [Field; 3] {
     [
         Field::text("expose", "Reachable from the internet on these ports")
-            .example("80, 443")
             .help("Enter 80 for a web server, and 22 for SSH. Each gets a public port, and the firewall is opened for it. Empty opens none."),
         Field::checkbox("backups", "Back it up every day")
             .help("The last 7 backups are kept. Their storage is billed."),
         Field::new(Control::FileArea, "user_data", "Setup script (user-data)")
-            .example("#!/bin/sh\napt-get update && apt-get install -y nginx")
-            .help("A script or cloud-config that runs once as root, for example to install a web server. Empty runs nothing."),
+            .help("A script or cloud-config that runs once as root, such as `#!/bin/sh` followed by a line `apt-get update && apt-get install -y nginx`. Empty installs no web server."),
     ]
 }
 

@@ -29,7 +29,7 @@ type Limit = (
     fn(&mut Quota) -> &mut u64,
 );
 
-const LIMITS: [Limit; 9] = [
+const LIMITS: [Limit; 10] = [
     ("instances", "Servers", "--instances", |quota| {
         &mut quota.instances
     }),
@@ -56,6 +56,9 @@ const LIMITS: [Limit; 9] = [
         "--exposed-ports",
         |quota| &mut quota.exposed_ports,
     ),
+    ("names", "Web addresses", "--names", |quota| {
+        &mut quota.names
+    }),
 ];
 
 pub fn routes() -> Vec<Route> {
@@ -218,7 +221,7 @@ async fn set_quota(visit: Visit) -> Result<Done> {
     let mut quota = project.quota.unwrap_or_default();
     for (name, _, _, limit_in) in LIMITS {
         let parser = match name {
-            "exposed_ports" | "addresses" => quota::parse_addresses,
+            "exposed_ports" | "addresses" | "names" => quota::parse_addresses,
             _ if is_size(name) => quota::parse_size,
             _ => quota::parse_count,
         };

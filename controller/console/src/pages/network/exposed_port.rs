@@ -122,18 +122,7 @@ async fn expose(visit: Visit) -> Result<Done> {
     if !exposed.target_id.starts_with(InstanceId::PREFIX) {
         return Ok(Done::go(LIST, notice));
     }
-    if visit.is_checked("open") {
-        // The only warning is that the firewall blocks the port.
-        visit.warnings.take();
-        let opened =
-            instance::network::open_ports(&visit, &exposed.target_id, &port(&exposed)).await;
-        // The port exists, and the server's page shows it as blocked.
-        if let Err(error) = opened {
-            visit
-                .warnings
-                .add_error("the firewall was not opened", &error);
-        }
-    }
+    instance::network::open_if_checked(&visit, &exposed.target_id, &port(&exposed)).await;
     Ok(Done::go(
         format!("/instances/{}/network", exposed.target_id),
         notice,

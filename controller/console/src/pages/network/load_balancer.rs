@@ -1,6 +1,7 @@
 //! Load balancers: the list, and one load balancer with the health of its targets.
 
 mod action;
+mod setting;
 
 use nube_client::error::Result;
 use nube_present::resource::network::load_balancer::health;
@@ -70,6 +71,12 @@ async fn show(visit: Visit) -> Result<Page> {
     Ok(Page::new(&balancer.name)
         .parent("Load balancers", LIST)
         .status(Value::from_view(health(&balancer)))
+        .button(visit.button(
+            Role::Member,
+            "Change",
+            format!("{}/change", path(&balancer)),
+        ))
+        .button(super::published_name::button(&visit, &balancer.name))
         .button(delete.danger())
         .card(Card::new("Targets").with(targets))
         .card(label::details(

@@ -23,6 +23,11 @@ async fn show(visit: Visit) -> Result<Page> {
         Table::from_views("Port ranges", &uplink.port_ranges),
         "With a range, tenants can expose ports on a shared address.",
     );
+    let domain = card(
+        "Domain",
+        Table::from_views("Domain", uplink.domain.as_slice()),
+        "With a wildcard domain, tenants' servers get names with HTTPS. See `cloudctl uplink set-domain`.",
+    );
     let ipv6_prefixes = card(
         "IPv6 prefixes",
         Table::from_views("IPv6 prefixes", &uplink.ipv6_prefixes),
@@ -38,6 +43,7 @@ async fn show(visit: Visit) -> Result<Page> {
     Ok(Page::new("Uplink")
         .summary(summary)
         .card(Card::new("Settings").with(settings(&uplink)))
+        .card(domain)
         .card(port_ranges)
         .card(ipv6_prefixes)
         .card(external_networks)

@@ -97,3 +97,10 @@ pub fn check(
         security_groups: security_group::groups(state, project, &request.security_groups)?,
     })
 }
+
+/// Returns the port that each instance publishes under its name.
+pub fn published(request: &v1::LaunchInstancesRequest) -> Result<Option<u16>, Status> {
+    (request.publish_port != 0)
+        .then(|| field::port("publish_port", request.publish_port))
+        .transpose()
+}

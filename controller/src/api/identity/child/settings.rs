@@ -32,6 +32,7 @@ pub fn quota(requested: Option<v1::ChildQuota>, current: Quota) -> Quota {
         addresses: requested.addresses.or(current.addresses),
         image_mib: requested.image_mib.or(current.image_mib),
         exposed_ports: requested.exposed_ports.or(current.exposed_ports),
+        names: requested.names.or(current.names),
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use nube_state::network::published_name::PublishedName;
 use nube_state::network::uplink::{external, port_range};
 use nube_state::network::{address, load_balancer, network};
 use nube_state::{Address, Instance, InstanceState, LoadBalancer, Network, State};
 use nube_types::{Name, ProjectId, net};
 use tonic::Status;
 
+use crate::api::network::published_name;
 use crate::api::resolve;
 use crate::wire::status;
 
@@ -30,6 +32,7 @@ pub(super) enum To<'a> {
     /// The load balancer's address in its network.
     Balancer(&'a LoadBalancer),
     Elastic(&'a Address),
+    Published(&'a PublishedName),
     /// An address on which the operator offers ports.
     Shared(ProjectId, Ipv4Addr),
     /// `None` means any address.
@@ -127,6 +130,10 @@ impl<'a> To<'a> {
                 Err(status::invalid(FIELD, "`from` is the internet already"))
             }
             _ if reference == INTERNET => Ok(Self::Internet(None)),
+            // The names of instances and load balancers have no dot.
+            (_, Err(_)) if reference.contains('.') => {
+                published_name::resolve(state, project, reference).map(Self::Published)
+            }
             (From::Port(from), Ok(address)) => Ok(Self::from_port(state, from, address)),
             (From::Internet(_), Ok(address)) => Ok(Self::from_outside(state, project, address)),
             (From::Port(from), Err(_)) => {
@@ -221,6 +228,7 @@ impl<'a> To<'a> {
             Self::Port(instance, address) => format!("{} ({address})", instance.name),
             Self::Outside(instance, _) => instance.name.to_string(),
             Self::Balancer(balancer) => format!("load balancer {}", balancer.name),
+            Self::Published(published) => published.name.clone(),
             Self::Shared(_, address) => address.to_string(),
             Self::Elastic(held) => Ipv4Addr::from_bits(held.address).to_string(),
             Self::Internet(None) => "the internet".to_owned(),

@@ -1,13 +1,14 @@
 //! Follows a packet through the stages of its path, up to the first that blocks it.
 
 mod outside;
+mod proxy;
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use nube_proto::v1;
 use nube_state::network::security_group::Direction;
 use nube_state::network::{load_balancer, route_table, security_group};
-use nube_state::{AddressTarget, Instance, InstanceState, LoadBalancer, Network, State};
+use nube_state::{Address, AddressTarget, Instance, InstanceState, LoadBalancer, Network, State};
 use nube_types::{NetworkId, NodeId};
 
 use super::end::{From, To, private_ipv4};
@@ -85,43 +86,14 @@ impl<'a> Walk<'a> {
         match to {
             To::Port(to, address) => self.guest_receives(from, to, address),
             To::Balancer(balancer) => self.balancer_receives(from, balancer),
-            To::Elastic(held) => {
-                let address = Ipv4Addr::from_bits(held.address);
-                let state = self.state;
-                // Hairpin NAT: the packet stays in its network, with its private source.
-                let has_gateway = self
-                    .network(from.network)
-                    .is_some_and(|network| !network.isolated);
-                let can_hairpin_to = |network| has_gateway && network == from.network;
-                let detail = format!("{address} is translated inside the network");
-                match held.target {
-                    Some(AddressTarget::Instance(id)) => {
-                        if let Some(to) = state
-                            .instances
-                            .get(&id)
-                            .filter(|instance| can_hairpin_to(instance.network))
-                        {
-                            self.pass("elastic address", detail);
-                            return self.guest_receives(from, to, private_ipv4(to).into());
-                        }
-                    }
-                    Some(AddressTarget::LoadBalancer(id)) => {
-                        let balancer = state.load_balancers.get(&id);
-                        if let Some(to) =
-                            balancer.filter(|balancer| can_hairpin_to(balancer.network))
-                        {
-                            self.pass("elastic address", detail);
-                            return self.balancer_receives(from, to);
-                        }
-                    }
-                    None => {}
-                }
-                let source = self.leave(from, Some(address.into()))?;
-                self.arrive(held, source)
-            }
+            To::Elastic(held) => self.guest_sends_to_elastic(from, held),
             To::Shared(_, address) => {
                 let source = self.leave(from, Some(address.into()))?;
                 self.enter(source, to)
+            }
+            To::Published(published) => {
+                let source = self.leave(from, None)?;
+                self.published(source, published)
             }
             To::Internet(address) => {
                 let source = self.leave(from, address)?;
@@ -151,11 +123,49 @@ impl<'a> Walk<'a> {
         }
     }
 
+    fn guest_sends_to_elastic(&mut self, from: &Instance, held: &Address) -> Step {
+        let address = Ipv4Addr::from_bits(held.address);
+        let state = self.state;
+        // Hairpin NAT: the packet stays in its network, with its private source.
+        let has_gateway = self
+            .network(from.network)
+            .is_some_and(|network| !network.isolated);
+        let can_hairpin_to = |network| has_gateway && network == from.network;
+        let detail = format!("{address} is translated inside the network");
+        match held.target {
+            Some(AddressTarget::Instance(id)) => {
+                if let Some(to) = state
+                    .instances
+                    .get(&id)
+                    .filter(|instance| can_hairpin_to(instance.network))
+                {
+                    self.pass("elastic address", detail);
+                    return self.guest_receives(from, to, private_ipv4(to).into());
+                }
+            }
+            Some(AddressTarget::LoadBalancer(id)) => {
+                let balancer = state.load_balancers.get(&id);
+                if let Some(to) = balancer.filter(|balancer| can_hairpin_to(balancer.network)) {
+                    self.pass("elastic address", detail);
+                    return self.balancer_receives(from, to);
+                }
+            }
+            None => {}
+        }
+        let source = self.leave(from, Some(address.into()))?;
+        self.arrive(held, source)
+    }
+
     fn balancer_receives(&mut self, from: &Instance, balancer: &LoadBalancer) -> Step {
         self.balancer(balancer, |walk, target, packet| {
             let other = Other::port(walk.state, target, private_ipv4(target).into());
             walk.egress(from, packet, &other)?;
-            walk.route(from, target)
+            walk.route(from, target)?;
+            if balancer.options.is_filtered() {
+                let client = Other::port(walk.state, from, private_ipv4(from).into());
+                walk.rules(target, Direction::Ingress, packet, &client)?;
+            }
+            Ok(())
         })
     }
 
@@ -347,7 +357,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Checks the path to every accepting target with `reach`. Records the path to the first
-    /// blocked target, or else to the first target. Load balancer traffic bypasses ingress rules.
+    /// blocked target, or else to the first target.
     fn balancer(
         &mut self,
         balancer: &LoadBalancer,

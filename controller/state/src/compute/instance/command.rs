@@ -90,6 +90,9 @@ pub struct LaunchOptions {
     pub restore_delay_s: Option<u32>,
     #[n(8)]
     pub start_priority: Option<u32>,
+    /// Each instance gets a published name for this port.
+    #[n(9)]
+    pub published_port: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

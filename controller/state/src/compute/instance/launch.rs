@@ -18,6 +18,7 @@ use crate::compute::instance_type::{self, InstanceType};
 use crate::compute::isolation::Isolation;
 use crate::compute::{eviction, hardware, placement};
 use crate::identity::project;
+use crate::network::published_name;
 use crate::network::{address, exposed_port, network, security_group, subnet, uplink};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
@@ -43,7 +44,12 @@ pub(crate) fn launch_into(
     let is_public_by_subnet =
         || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
     let is_public = requested.unwrap_or_else(is_public_by_subnet);
-    if !is_public && command.expose.is_none() && command.new_volumes.is_none() {
+    let published_port = command.options.and_then(|options| options.published_port);
+    if !is_public
+        && command.expose.is_none()
+        && published_port.is_none()
+        && command.new_volumes.is_none()
+    {
         return create(state, command, group, has_root_volume);
     }
     // These additions may be refused after the instances exist, so all of it must be undoable.
@@ -55,6 +61,9 @@ pub(crate) fn launch_into(
             }
             let services = command.expose.as_deref().unwrap_or_default();
             exposed_port::at_launch(state, command.project, new.id, services)?;
+            if let Some(port) = published_port {
+                published_name::at_launch(state, command.project, new.id, port)?;
+            }
             crate::storage::volume::bound::at_launch(state, command, new)?;
         }
         Ok(outcome)

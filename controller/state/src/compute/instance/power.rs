@@ -173,6 +173,10 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     // The project keeps the address, unless it is ephemeral.
     address::forget_instance(state, instance.id);
     crate::network::exposed_port::forget_target(state, crate::AddressTarget::Instance(instance.id));
+    crate::network::published_name::forget_target(
+        state,
+        crate::AddressTarget::Instance(instance.id),
+    );
     label::forget(state, Kind::RootDisk, instance.id.0);
     label::forget(state, Kind::Port, instance.id.0);
     load_balancer::forget_target(state, instance.network, instance.id);

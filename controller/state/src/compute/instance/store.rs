@@ -5,6 +5,7 @@ use nube_types::SecurityGroupId;
 use super::{Instance, InstanceState, resize, sleep};
 use crate::change_log::notify_node;
 use crate::cluster::operation::moves;
+use crate::network::published_name;
 use crate::network::{load_balancer, network, security_group, uplink};
 use crate::state::{Derived, State};
 
@@ -155,6 +156,7 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
             record.mac,
             bandwidth_limit,
             record.behavior,
+            record.sleep_policy().and_then(|policy| policy.sources),
         );
         record.holds_place().then_some(port)
     };
@@ -175,6 +177,16 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
         if is_only_user_of_prefix || old.iter().chain(&new).any(is_first_or_last) {
             network::touch(state, network);
         }
+    }
+    let is_published = || {
+        published_name::owned_by(state, (crate::Kind::Instance, instance.id.0))
+            .next()
+            .is_some()
+    };
+    if before.is_some_and(|before| before.takes_requests() != instance.takes_requests())
+        && is_published()
+    {
+        network::touch(state, network);
     }
     if network::load_balancers(state, network).next().is_some() {
         update_load_balancers(state, before, instance);

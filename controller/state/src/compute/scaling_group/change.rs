@@ -21,6 +21,8 @@ use crate::{LoadBalancer, SshKey, resource};
 
 /// A member's name adds a hyphen and eight digits, and is a DNS label.
 const NAME_BYTES_MAX: usize = 63 - 9;
+/// A member with this in place of a digest is outdated, whatever its group's template becomes.
+const NO_TEMPLATE: u64 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CreateScalingGroup {
@@ -58,6 +60,9 @@ pub struct PolicyChange {
     pub grace_s: Option<u32>,
     #[n(6)]
     pub drain_s: Option<u32>,
+    /// 0 turns the check off.
+    #[n(7)]
+    pub ready_port: Option<u16>,
 }
 
 impl PolicyChange {
@@ -70,6 +75,7 @@ impl PolicyChange {
             warmup_s: self.warmup_s.unwrap_or(old.warmup_s),
             grace_s: self.grace_s.unwrap_or(old.grace_s),
             drain_s: self.drain_s.unwrap_or(old.drain_s),
+            ready_port: self.ready_port.or(old.ready_port).filter(|port| *port != 0),
         }
     }
 }
@@ -102,6 +108,8 @@ pub struct UpdateScalingGroup {
     /// Replaces the whole template, for members that are launched later.
     #[n(9)]
     pub template: Option<Template>,
+    #[cbor(n(10), skip_if = "std::ops::Not::not")]
+    pub replaces_members: bool,
 }
 
 /// Refuses a value outside the range. `note` is appended to the refusal.
@@ -288,6 +296,14 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
         for member in Vec::from_iter(current.copied()) {
             state.group_members.put(super::GroupMember {
                 template: new_digest,
+                ..member
+            });
+        }
+    }
+    if command.replaces_members {
+        for member in Vec::from_iter(members(state, group.id).copied()) {
+            state.group_members.put(super::GroupMember {
+                template: NO_TEMPLATE,
                 ..member
             });
         }

@@ -70,9 +70,12 @@ pub fn defect<'a>(
         .nodes
         .get(&instance.node)
         .is_some_and(|node| node.reachable);
+    let member = state.group_members.get(&(group.id, instance.id));
+    let is_silent = member.is_some_and(|member| member.awaited_port(group).is_some());
     match instance.state {
         _ if !is_reachable => Some("its host is unreachable"),
         InstanceState::Running if instance.is_paused() => Some("paused"),
+        InstanceState::Running if is_silent => Some("no answer on the ready port"),
         // It is out of service, so an agent that restarts reports it as unhealthy at first.
         InstanceState::Running if instance.is_hibernated() => None,
         InstanceState::Running => match state

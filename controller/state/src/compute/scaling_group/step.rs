@@ -168,6 +168,7 @@ fn launch_members(
                 phase: Phase::Starting,
                 since: state.time,
                 moved_at: None,
+                has_answered: false,
             });
         }
         for (kind, labels) in [

@@ -57,6 +57,7 @@ pub fn holdings(state: &State, project: ProjectId) -> Vec<Holding> {
         Holding::new(nat_gateway::owned_by(state, owner)),
         Holding::new(address::of_project(state, project)),
         Holding::new(exposed_port::owned_by(state, owner)),
+        Holding::new(crate::network::published_name::owned_by(state, owner)),
         Holding::new(network::of_project(state, project)),
         Holding::new(&security_group::of_project(state, project)),
         Holding::new(prefix_list::of_project(state, project)),

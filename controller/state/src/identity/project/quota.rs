@@ -30,11 +30,14 @@ pub struct Quota {
     /// For `None`, see [`Quota::exposed_ports_max`].
     #[n(8)]
     pub exposed_ports: Option<u64>,
+    /// Published names. For `None`, see [`Quota::names_max`].
+    #[n(9)]
+    pub names: Option<u64>,
 }
 
 impl Quota {
     /// The names of the values of [`Self::amounts`].
-    pub const RESOURCES: [&str; 9] = [
+    pub const RESOURCES: [&str; 10] = [
         "instances",
         "vcpus",
         "memory_mib",
@@ -44,6 +47,7 @@ impl Quota {
         "addresses",
         "image_mib",
         "exposed_ports",
+        "names",
     ];
     pub const NONE: Self = Self {
         instances: 0,
@@ -55,6 +59,7 @@ impl Quota {
         addresses: Some(0),
         image_mib: Some(0),
         exposed_ports: Some(0),
+        names: Some(0),
     };
     /// The quota of the default project, which belongs to the cluster's owner.
     pub const UNLIMITED: Self = Self {
@@ -67,6 +72,7 @@ impl Quota {
         addresses: None,
         image_mib: None,
         exposed_ports: None,
+        names: None,
     };
     /// The quota of a project that is created without one. It suits a small team.
     pub const DEFAULT: Self = Self {
@@ -79,9 +85,10 @@ impl Quota {
         addresses: None,
         image_mib: None,
         exposed_ports: None,
+        names: None,
     };
 
-    pub fn amounts(&self) -> [u64; 9] {
+    pub fn amounts(&self) -> [u64; 10] {
         [
             self.instances,
             self.vcpus,
@@ -92,6 +99,7 @@ impl Quota {
             self.addresses_max(),
             self.image_mib_max(),
             self.exposed_ports_max(),
+            self.names_max(),
         ]
     }
 
@@ -110,6 +118,7 @@ impl Quota {
                 self.exposed_ports_max(),
                 other.exposed_ports_max(),
             )),
+            names: Some(operation(self.names_max(), other.names_max())),
         }
     }
 
@@ -134,6 +143,12 @@ impl Quota {
         let unlimited = self.instances == u64::MAX;
         self.exposed_ports
             .unwrap_or(if unlimited { u64::MAX } else { 20 })
+    }
+
+    /// Defaults to 10, or to no limit if instances are unlimited.
+    pub fn names_max(&self) -> u64 {
+        let unlimited = self.instances == u64::MAX;
+        self.names.unwrap_or(if unlimited { u64::MAX } else { 10 })
     }
 
     /// Defaults to 20 GiB, or to no limit if instances are unlimited.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use nube_types::AddressId;
 use nube_types::limits::{
     LISTENERS_PER_LOAD_BALANCER_MAX, LOAD_BALANCERS_PER_PROJECT_MAX, TARGETS_PER_LOAD_BALANCER_MAX,
 };
@@ -31,6 +32,10 @@ fn invalid(field: &str, rule: impl Into<String>) -> Refusal {
 
 pub(super) fn store(state: &mut State, mut balancer: LoadBalancer) {
     balancer.revision = state.index;
+    balancer.edge = super::edge::choose(state, &balancer);
+    if let Some(before) = state.load_balancers.get(&balancer.id) {
+        state.derived.network.forget_balancer(before);
+    }
     state.derived.network.note_balancer(&balancer);
     let place = (balancer.network, balancer.address);
     let holder = Holder::LoadBalancer(balancer.id);
@@ -39,13 +44,13 @@ pub(super) fn store(state: &mut State, mut balancer: LoadBalancer) {
     state.load_balancers.put(balancer);
 }
 
-fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
+pub(super) fn check_values(state: &State, balancer: &LoadBalancer) -> Result<(), Refusal> {
     let max = LISTENERS_PER_LOAD_BALANCER_MAX;
-    if !(1..=max).contains(&command.listeners.len()) {
+    if !(1..=max).contains(&balancer.listeners.len()) {
         return Err(invalid("listeners", format!("1 to {max}")));
     }
     let mut seen_ports = BTreeSet::new();
-    for listener in &command.listeners {
+    for listener in &balancer.listeners {
         if !matches!(listener.protocol, Protocol::Tcp | Protocol::Udp) {
             return Err(invalid("listeners.protocol", "tcp or udp"));
         }
@@ -57,11 +62,11 @@ fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
             return Err(invalid("listeners.port", rule));
         }
     }
-    if command.target_labels.is_empty() {
+    if balancer.target_labels.is_empty() {
         return Err(invalid("target_labels", "at least one"));
     }
-    label::check(&command.target_labels).map_err(|rule| invalid("target_labels", rule))?;
-    let check = &command.health_check;
+    label::check(&balancer.target_labels).map_err(|rule| invalid("target_labels", rule))?;
+    let check = &balancer.health_check;
     if check.port == 0 {
         return Err(invalid("health_check.port", "1 to 65535"));
     }
@@ -71,28 +76,53 @@ fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
     if !THRESHOLD.contains(&check.threshold) {
         return Err(invalid("health_check.threshold", "1 to 10"));
     }
+    if !balancer.options.is_default() {
+        network::require_agents_of_0_4(
+            state,
+            balancer.network,
+            crate::Kind::LoadBalancer,
+            &balancer.name,
+        )?;
+    }
     Ok(())
 }
 
 /// Returns the elastic address that the load balancer will listen on. It must not be in use.
-fn check_elastic(state: &State, command: &CreateLoadBalancer) -> Result<Option<Address>, Refusal> {
-    let Some(id) = command.elastic_address else {
-        return Ok(None);
-    };
-    let address = resource::owned::<Address>(state, command.project, &id)?.clone();
+pub(super) fn check_elastic(
+    state: &State,
+    balancer: &LoadBalancer,
+    id: AddressId,
+) -> Result<Address, Refusal> {
+    let address = resource::owned::<Address>(state, balancer.project, &id)?.clone();
     address::must_be_free(state, &address)?;
-    let network = network::find(state, command.project, command.network)?;
+    let network = network::find(state, balancer.project, balancer.network)?;
     if network.isolated {
         let rule = format!("network `{}` has no internet gateway", network.name());
         return Err(invalid("elastic_address", rule));
     }
-    Ok(Some(address))
+    Ok(address)
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     network::find(state, command.project, command.network)?;
-    check_values(command)?;
+    let mut balancer = LoadBalancer {
+        id: command.id,
+        project: command.project,
+        name: command.name.clone(),
+        network: command.network,
+        // It is allocated after all checks.
+        address: 0,
+        listeners: command.listeners.clone(),
+        target_labels: command.target_labels.clone(),
+        health_check: command.health_check,
+        draining: Vec::new(),
+        created_at: state.time,
+        revision: state.index,
+        edge: None,
+        options: command.options.clone(),
+    };
+    check_values(state, &balancer)?;
     resource::check_name(of_project(state, command.project), &command.name)?;
     resource::check_id::<crate::LoadBalancer>(state, &command.id)?;
     resource::check_room(
@@ -100,7 +130,10 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
         of_project(state, command.project).count(),
         LOAD_BALANCERS_PER_PROJECT_MAX,
     )?;
-    let elastic = check_elastic(state, command)?;
+    let elastic = command
+        .elastic_address
+        .map(|id| check_elastic(state, &balancer, id))
+        .transpose()?;
     let request = network::Ask {
         network: command.network,
         subnet: None,
@@ -109,33 +142,28 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
     };
     // This is the last check that can fail, and the first change of the state.
     let addresses = network::allocate(state, &request)?;
-    let balancer = LoadBalancer {
-        id: command.id,
-        project: command.project,
-        name: command.name.clone(),
-        network: command.network,
-        address: addresses
-            .first()
-            .copied()
-            .expect("as many as were asked for"),
-        listeners: command.listeners.clone(),
-        target_labels: command.target_labels.clone(),
-        health_check: command.health_check,
-        draining: Vec::new(),
-        created_at: state.time,
-        revision: state.index,
-    };
-    let targets = network::instances(state, command.network);
-    let targets = targets.filter(|instance| super::is_target(&balancer, instance));
-    let targets: Vec<_> = targets
-        .map(|instance| (command.id, instance.address, instance.id))
-        .collect();
-    state.derived.network.targets.extend(targets);
-    store(state, balancer);
+    balancer.address = addresses
+        .first()
+        .copied()
+        .expect("as many as were asked for");
+    select_targets(state, &balancer);
     if let Some(elastic) = elastic {
         address::listen(state, elastic, command.id);
     }
+    store(state, balancer);
     Ok(Outcome::LoadBalancer(command.id))
+}
+
+/// Makes the index of targets follow the load balancer's labels.
+pub(super) fn select_targets(state: &mut State, balancer: &LoadBalancer) {
+    for target in Vec::from_iter(super::selected(state, balancer.id)) {
+        state.derived.network.targets.remove(&target);
+    }
+    let instances = network::instances(state, balancer.network);
+    let targets = instances.filter(|instance| super::is_target(balancer, instance));
+    let targets =
+        Vec::from_iter(targets.map(|instance| (balancer.id, instance.address, instance.id)));
+    state.derived.network.targets.extend(targets);
 }
 
 pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Outcome, Refusal> {
@@ -185,6 +213,7 @@ pub(crate) fn delete(
     reference::check_unused(state, deleted)?;
     address::forget_balancer(state, id);
     crate::network::exposed_port::forget_target(state, crate::AddressTarget::LoadBalancer(id));
+    crate::network::published_name::forget_target(state, crate::AddressTarget::LoadBalancer(id));
     super::forget_verdicts(state, id);
     let place = (balancer.network, balancer.address);
     network::release(state, balancer.network, balancer.address);

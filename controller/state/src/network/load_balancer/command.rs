@@ -6,6 +6,7 @@ use nube_types::{
     ProjectId,
 };
 
+use super::Options;
 use crate::cluster::event::Note;
 use crate::network::load_balancer::{HealthCheck, Listener};
 use crate::resource::name_of;
@@ -34,6 +35,38 @@ pub struct CreateLoadBalancer {
     /// Must not be associated with anything.
     #[n(7)]
     pub elastic_address: Option<AddressId>,
+    #[cbor(n(8), skip_if = "Options::is_default")]
+    pub options: Options,
+}
+
+/// What is `None` stays as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct UpdateLoadBalancer {
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub id: LoadBalancerId,
+    #[n(2)]
+    pub listeners: Option<Vec<Listener>>,
+    #[n(3)]
+    pub target_labels: Option<Labels>,
+    #[n(4)]
+    pub health_port: Option<u16>,
+    #[n(5)]
+    pub health_interval_ms: Option<u32>,
+    #[n(6)]
+    pub health_threshold: Option<u8>,
+    #[n(7)]
+    pub health_path: Option<String>,
+    #[n(8)]
+    pub keeps_client_address: Option<bool>,
+    #[n(9)]
+    pub applies_security_groups: Option<bool>,
+    /// The new address replaces the current one.
+    #[n(10)]
+    pub elastic_address: Option<AddressId>,
+    #[n(11)]
+    pub frees_address: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -88,6 +121,11 @@ pub(crate) fn note_create(_: &State, command: &CreateLoadBalancer) -> Note {
     )
     .in_project(command.project)
     .detail(format!("listens on {}", ports.join(" ")))
+}
+
+pub(crate) fn note_update(state: &State, command: &UpdateLoadBalancer) -> Note {
+    Note::about::<LoadBalancer>("load_balancer.update", state, &command.id)
+        .in_project(command.project)
 }
 
 pub(crate) fn note_drain(state: &State, command: &SetTargetDraining) -> Note {

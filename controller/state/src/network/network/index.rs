@@ -66,6 +66,9 @@ pub struct NetworkIndex {
     /// NAT gateways by project, network, address and edge.
     pub nat_gateways: OrdSet<((Kind, u64), NatGatewayId)>,
     pub prefix_lists: OrdSet<(ProjectId, PrefixListId)>,
+    pub names: crate::network::published_name::Index,
+    /// The load balancers whose public address stays on each host.
+    pub balancer_edges: OrdSet<(NodeId, LoadBalancerId)>,
 }
 
 /// Increments a count, and returns its new value.
@@ -207,12 +210,17 @@ impl NetworkIndex {
         self.balancers.insert((balancer.project, balancer.id));
         self.network_balancers
             .insert((balancer.network, balancer.id));
+        self.balancer_edges
+            .extend(balancer.edge.map(|edge| (edge, balancer.id)));
     }
 
     pub(crate) fn forget_balancer(&mut self, balancer: &LoadBalancer) {
         self.balancers.remove(&(balancer.project, balancer.id));
         self.network_balancers
             .remove(&(balancer.network, balancer.id));
+        if let Some(edge) = balancer.edge {
+            self.balancer_edges.remove(&(edge, balancer.id));
+        }
     }
 
     /// Ports are added together with their instances.
@@ -238,6 +246,7 @@ impl NetworkIndex {
                 .iter()
                 .map(|list| (list.project, list.id)),
         );
+        self.rebuild_names(state);
         for port in state.exposed_ports.iter() {
             self.index_exposed(port, true);
         }

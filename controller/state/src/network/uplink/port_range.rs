@@ -115,11 +115,15 @@ pub(super) fn add(
     }
     resource::check_room("port ranges", ranges.len(), UPLINK_ENTRIES_MAX)?;
     let is_pooled = address::pool_of(state, ports.address.into()).is_some();
-    ranges.push(PortRange {
+    let range = PortRange {
         ports,
         node,
         is_pooled,
-    });
+    };
+    if let Some(proxy) = crate::network::proxy::settings(state) {
+        proxy.check_range(&range)?;
+    }
+    ranges.push(range);
     ranges.sort_by_key(|range| (range.ports.address, range.ports.first));
     let (_, address_price) = state
         .prices

@@ -157,6 +157,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
     let parts = (parts, prop::option::of(any::<bool>()));
     let options = parts.prop_map(
         |((disk, protected, expires_at), public_address)| LaunchOptions {
+            published_port: None,
             disk: disk.map(Mib),
             protected,
             expires_at,

@@ -299,6 +299,8 @@ fn with_network_and_login(fields: Fields, instance: &Instance) -> Fields {
             "elastic|Elastic address",
             Value::code(&instance.elastic_address),
         );
+    let fields =
+        crate::resource::network::published_name::describe(fields, &instance.published_names);
     crate::resource::network::exposed_port::describe(fields, &instance.exposed_ports)
         .with(
             "groups|Security groups",

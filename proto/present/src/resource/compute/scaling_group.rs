@@ -41,6 +41,16 @@ pub fn parse_target(text: &str) -> Result<u32, &'static str> {
     }
 }
 
+/// Parses the port on which a new member must answer. Returns 0 for `off`.
+pub fn parse_ready_port(text: &str) -> Result<u32, String> {
+    match text.trim() {
+        word if word.eq_ignore_ascii_case("off") => Ok(0),
+        number => nube_types::port::parse(number)
+            .map(u32::from)
+            .map_err(|rule| rule + ", or `off`"),
+    }
+}
+
 /// Parses a number of seconds or a span such as `5m`, and returns seconds.
 pub fn parse_time(text: &str) -> Result<u32, &'static str> {
     let text = text.to_ascii_lowercase().replace(' ', "");
@@ -106,6 +116,7 @@ impl View for ScalingGroup {
             .with("range", format!("{min} to {max}"))
             .with_if(percent > 0, "CPU target", target)
             .with("timing", timing)
+            .with_if(policy.ready_port() > 0, "ready port", policy.ready_port())
             .with(
                 "load balancer",
                 link("load_balancer", &self.load_balancer_id),

@@ -51,7 +51,7 @@ pub fn health(balancer: &LoadBalancer) -> Value {
     })
 }
 
-fn listeners(balancer: &LoadBalancer) -> Value {
+pub fn listeners(balancer: &LoadBalancer) -> Value {
     let text = |listener: &Listener| {
         format!(
             "{}:{}:{}",
@@ -80,17 +80,28 @@ impl View for LoadBalancer {
         let port = check.port;
         let seconds = check.interval_seconds;
         let threshold = check.threshold;
-        let check = format!("tcp {port} every {seconds} s, {threshold} in a row");
+        let probe = match self.health_path.as_str() {
+            "" => format!("tcp {port}"),
+            path => format!("GET {path} on {port}"),
+        };
+        let check = format!("{probe} every {seconds} s, {threshold} in a row");
+        let clients = match (self.keep_client_address, self.apply_security_groups) {
+            (true, _) => "targets see their addresses, and their security groups apply",
+            (_, true) => "targets see a host's address, and their security groups apply",
+            _ => "targets see a host's address, and their security groups do not apply",
+        };
         let network = Value::link(&self.network_id, "network", &self.network_id);
         let fields = Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("network", network)
             .with("address|Private address", Value::code(&self.private_ip))
             .with("elastic|Public address", Value::code(&self.elastic_address));
+        let fields = super::published_name::describe(fields, &self.published_names);
         super::exposed_port::describe(fields, &self.exposed_ports)
             .with("listeners", listeners(self))
             .with("targets|Target labels", Value::labels(&self.target_labels))
             .with("health|Health check", check)
+            .with("clients", clients)
             .with_labels_and_age(&self.labels, self.created_at_ms)
     }
 

@@ -1,8 +1,10 @@
-//! The uplink's settings, port ranges, IPv6 prefixes and external networks.
+//! The uplink's settings, domain, port ranges, IPv6 prefixes and external networks.
 
+use nube_proto::v1::SharedDomain;
 use nube_proto::v1::{ExternalNetwork, Ipv6Prefix, PortRange, Uplink};
 
 use crate::text::or_dash;
+use crate::text::time;
 use crate::view::{Fields, Value, View};
 
 pub fn settings(uplink: &Uplink) -> Fields {
@@ -16,6 +18,45 @@ pub fn settings(uplink: &Uplink) -> Fields {
             format!("{}, for new instances", uplink.guest_mtu),
         )
         .with("export table", table)
+}
+
+impl View for SharedDomain {
+    const NONE: &str = "no domain for tenants' names";
+
+    fn columns(&self, _: u64) -> Fields {
+        let mut certificates = Vec::new();
+        if self.certificate_expires_at_ms > 0 {
+            certificates.push(format!(
+                "own, until {}",
+                time(self.certificate_expires_at_ms)
+            ));
+        }
+        if !self.acme.is_empty() {
+            certificates.push("ACME".to_owned());
+        }
+        let console = if self.shares_console { ", console" } else { "" };
+        Fields::new("DOMAIN", Value::code(&self.name))
+            .with("NODE|Host", &self.node)
+            .with("?LISTEN", &self.listen)
+            .with(
+                "PORTS",
+                format!("{}, {}{console}", self.http_port, self.https_port),
+            )
+            .with(
+                "CERTIFICATES",
+                Value::items(certificates, "; ")
+                    .or_dash()
+                    .detail(&self.problem),
+            )
+            .with(">NAMES", self.published_names)
+            .with("+ACME", or_dash(&self.acme))
+            .with("+RESOLVER", or_dash(&self.resolver))
+    }
+
+    fn footnote(&self) -> Option<String> {
+        (!self.problem.is_empty())
+            .then(|| format!("no certificate can be ordered: {}", self.problem))
+    }
 }
 
 impl View for PortRange {

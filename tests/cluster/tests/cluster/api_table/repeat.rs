@@ -221,6 +221,18 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"load_balancer": "frontend", "instance": "once", "draining": true}"#,
     ),
     (
+        "LoadBalancerService/UpdateLoadBalancer",
+        r#"{"load_balancer": "frontend", "health_path": "/"}"#,
+    ),
+    (
+        "PublishedNameService/PublishName",
+        r#"{"target": "frontend"}"#,
+    ),
+    (
+        "PublishedNameService/UnpublishName",
+        r#"{"published_name": "frontend-default.localhost"}"#,
+    ),
+    (
         "LoadBalancerService/DeleteLoadBalancer",
         r#"{"load_balancer": "frontend"}"#,
     ),
@@ -869,7 +881,11 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
             Err(_) if attempts == 1 => Vec::new(),
             Err(status) => anyhow::bail!("{name} needs a row in CALLS that works: {status:?}"),
         };
-        for key in weaker {
+        // A project's admin may close it, and so gets the same error as the cluster's.
+        let is_forbidden = |key: &&Key| {
+            name != "ProjectService/CloseProject" || key.what != "admin of the project"
+        };
+        for key in weaker.iter().filter(is_forbidden) {
             let answer = send(&key.channel, &key.api, method, &message).await;
             rows += 1;
             if let Some(problem) = checker(&answer, &secrets) {

@@ -1,7 +1,9 @@
 //! Guests reached from the operator's networks. The test's namespace is the hosts' router.
 
+mod balancer;
 mod lan;
 mod links;
+mod names;
 mod nat;
 mod server;
 
@@ -35,8 +37,15 @@ struct Site<'a> {
 
 /// Runs `test` on two hosts with IPv6 in 2001:db8:1::/64.
 fn site(test: impl FnOnce(&Site<'_>) -> Result<()> + Send) -> Result<()> {
+    site_on(|| containers(2), test)
+}
+
+fn site_on(
+    start: fn() -> Result<Cloud>,
+    test: impl FnOnce(&Site<'_>) -> Result<()> + Send,
+) -> Result<()> {
     isolated(|internet| {
-        let cloud = containers(2)?;
+        let cloud = start()?;
         let link = |name| {
             shell(&format!(
                 "ip -br link | grep -o '^{name}[0-9a-f]*' | tr -d '\n'"
@@ -125,6 +134,27 @@ impl Site<'_> {
              do (./probe $it </dev/null 2>/dev/null &) | head -n 1; done"
         );
         self.cloud.ssh(name, &[&script]).map(drop)
+    }
+
+    /// Launches a guest that runs `guest/site.rs` on the port [`WEB`].
+    fn launch_application(&self, name: &str, image_and_options: &str) -> Result<()> {
+        let program = self.cloud.scratch().join("site");
+        if !program.exists() {
+            Probe::compile(
+                &nube_harness::workspace().join("tests/e2e/guest/site.rs"),
+                &program,
+            )?;
+        }
+        self.ctl(&format!("launch --name {name} {image_and_options}"))?;
+        self.ctl(&format!("scp {} {name}:site", program.display()))?;
+        self.cloud
+            .ssh(
+                name,
+                &[&format!(
+                    "(./site {WEB} </dev/null 2>/dev/null &) | head -n 1"
+                )],
+            )
+            .map(drop)
     }
 
     fn open_to(&self, range: &str) -> Result<()> {

@@ -128,6 +128,40 @@ pub fn expose_more(world: &mut World) -> Result<()> {
     })
 }
 
+/// Publishes a guest's SSH port, whose answer the proxy refuses as not HTTP, and then a balancer's.
+pub fn publish(world: &mut World) -> Result<()> {
+    with_guest(world, CONTAINER, |world, id| {
+        let shows = |url: &str, expected: &str| {
+            until(&format!("{url} shows `{expected}`"), || {
+                let mut curl = std::process::Command::new("curl");
+                let page = nube_harness::run(curl.args([
+                    "--silent",
+                    "--noproxy",
+                    "*",
+                    "--max-time",
+                    "20",
+                    url,
+                ]))?
+                .ok()?;
+                ensure!(page.contains(expected), "{page}");
+                Ok(())
+            })
+        };
+        let line = format!("publish {id} 22 --name side");
+        world.ok(&line)?;
+        let url = world.field(&line, "url")?;
+        shows(&url, "not HTTP")?;
+        world.ok("load-balancer create side --listener tcp:80:9 --target-label app=side")?;
+        world.ok("publish side --move")?;
+        shows(&url, "not running")?;
+        world.ok("load-balancer update side --listener tcp:80:22 --apply-security-groups")?;
+        shows(&url, "not HTTP")?;
+        world.ok(&format!("unpublish {url}"))?;
+        shows(&url, "No site")?;
+        world.ok("load-balancer delete side").map(drop)
+    })
+}
+
 pub fn revoke_lan(world: &mut World) -> Result<()> {
     with_guest(world, &format!("{CONTAINER} --network lan"), |world, id| {
         let address = world.field(&format!("show {id}"), "private_ip")?;

@@ -1,11 +1,11 @@
 //! The site's certificate, logo, mail and identity provider, against real servers.
 
-mod certificate;
+pub mod certificate;
 mod logo;
 mod mail;
 pub mod mailbox;
 mod provider;
-mod server;
+pub mod server;
 
 use std::path::Path;
 use std::process::Command;

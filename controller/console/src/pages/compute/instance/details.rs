@@ -66,16 +66,24 @@ pub async fn show(visit: Visit) -> Result<Page> {
     }
     Ok(page
         .card(settings(&visit, &instance).with(details))
-        .watch(&["ssh_key", "security_group", "exposed_port"]))
+        .watch(&[
+            "ssh_key",
+            "security_group",
+            "exposed_port",
+            "published_name",
+        ]))
 }
 
 fn summary(instance: &Instance) -> Card {
     let currency = &instance.currency;
-    let month_nanos = instance
-        .price_nanos_per_hour
-        .saturating_mul(HOURS_PER_MONTH);
+    let ports = instance
+        .exposed_ports
+        .iter()
+        .map(|port| port.price_nanos_per_hour);
+    let hour_nanos = ports.fold(instance.price_nanos_per_hour, i64::saturating_add);
+    let month_nanos = hour_nanos.saturating_mul(HOURS_PER_MONTH);
     let bill = with_query("/bill", [("instance", instance.id.as_str())]);
-    let hourly = launch::hourly(instance.price_nanos_per_hour, currency);
+    let hourly = launch::hourly(hour_nanos, currency);
     let size = format!(
         "{} vCPU, {} memory, {} disk",
         instance.vcpus,
@@ -96,8 +104,9 @@ fn summary(instance: &Instance) -> Card {
         ),
         Tile::new(
             "Cost per month",
-            Value::link(cost(month_nanos, currency), bill)
-                .detail(format!("{hourly} while it runs, without VAT")),
+            Value::link(cost(month_nanos, currency), bill).detail(format!(
+                "{hourly} while it runs, without VAT, backups and traffic"
+            )),
         ),
     ]))
 }

@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 
 use nube_client::error::{Error, Result};
-use nube_present::resource::network::exposed_port::{is_blocked, path_from_internet, port, public};
+use nube_present::resource::network::exposed_port::{is_blocked, path_from_internet, public};
+use nube_present::resource::network::published_name as names;
 use nube_present::view::View;
 use nube_proto::v1::DesiredState;
+use nube_proto::v1::ExplainPathRequest;
+use nube_proto::v1::PublishedName;
 use nube_proto::v1::{ExposedPort, Instance, SecurityRule, TrafficDirection};
 
 use super::{action, command, fetch, frame, get, path, titled_form};
 use crate::action::Done;
 use crate::pages::network::exposed_port;
+use crate::pages::network::published_name;
 use crate::pages::network::security_group::{self, public as public_ports};
 use crate::route::Route;
 use crate::sitemap::place_of;
@@ -20,11 +24,12 @@ use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone, V
 use crate::visit::Visit;
 
 /// The details that this tab shows, and the first one does not.
-pub const FACTS: [&str; 9] = [
+pub const FACTS: [&str; 10] = [
     "address",
     "network",
     "ipv6",
     "elastic",
+    "names",
     "exposed",
     "depends on",
     "groups",
@@ -57,7 +62,7 @@ fn url(way_in: &ExposedPort) -> Option<String> {
 }
 
 /// Returns the exposed ports, and those that the firewall opens on the instance's own public address.
-fn ways_in(instance: &Instance, rules: &[SecurityRule]) -> Vec<ExposedPort> {
+fn reachable_ports(instance: &Instance, rules: &[SecurityRule]) -> Vec<ExposedPort> {
     let open = BTreeSet::from_iter(rules.iter().filter_map(public_ports::opened_by));
     let own = open
         .into_iter()
@@ -72,8 +77,50 @@ fn ways_in(instance: &Instance, rules: &[SecurityRule]) -> Vec<ExposedPort> {
     instance.exposed_ports.iter().cloned().chain(own).collect()
 }
 
+/// A link or an address by which the internet reaches one of the instance's ports.
+struct WayIn {
+    address: Value,
+    protocol: String,
+    port: u32,
+    question: ExplainPathRequest,
+    /// What to show in place of `open`.
+    trouble: Option<Value>,
+}
+
+impl From<&ExposedPort> for WayIn {
+    fn from(exposed: &ExposedPort) -> Self {
+        let address = match url(exposed) {
+            Some(url) => Value {
+                url: Some(url.clone()),
+                ..url.into()
+            },
+            None => Value::code(public(exposed)),
+        };
+        Self {
+            address,
+            protocol: exposed.protocol.clone(),
+            port: exposed.port,
+            question: path_from_internet(exposed),
+            trouble: None,
+        }
+    }
+}
+
+impl From<&PublishedName> for WayIn {
+    fn from(published: &PublishedName) -> Self {
+        let state = names::state(published);
+        Self {
+            address: published_name::link(published),
+            protocol: "tcp".to_owned(),
+            port: published.port,
+            question: names::path_from_internet(published),
+            trouble: (state.tone != Some(Tone::Good)).then(|| Value::from_view(state)),
+        }
+    }
+}
+
 /// Returns whether a rule lets some addresses reach the port.
-fn admits_some(rule: &SecurityRule, way_in: &ExposedPort) -> bool {
+fn admits_some(rule: &SecurityRule, way_in: &WayIn) -> bool {
     let is_for_addresses = rule.direction() == TrafficDirection::Ingress && rule.group.is_empty();
     is_for_addresses
         && rule.protocol == way_in.protocol
@@ -84,36 +131,32 @@ async fn way_in_row(
     visit: &Visit,
     instance: &Instance,
     rules: &[SecurityRule],
-    way_in: &ExposedPort,
+    way_in: WayIn,
 ) -> Result<Vec<Value>> {
     let explained = visit
         .client
-        .call("explain path", path_from_internet(way_in))
+        .call("explain path", way_in.question.clone())
         .await?;
+    let port = format!("{}/{}", way_in.port, way_in.protocol);
     let mut buttons = Vec::new();
-    let state = if is_blocked(&explained) && rules.iter().any(|rule| admits_some(rule, way_in)) {
+    let state = if is_blocked(&explained) && rules.iter().any(|rule| admits_some(rule, &way_in)) {
         Value::badge("restricted", Tone::Neutral).detail("to some addresses")
     } else if is_blocked(&explained) {
-        let open = with_query("/open", [("ports", port(way_in).as_str())]);
+        let open = with_query("/open", [("ports", port.as_str())]);
         buttons.push(action(visit, instance, "Open the firewall", &open));
         Value::badge("blocked", Tone::Bad)
     } else if explained.passes {
-        Value::badge("open", Tone::Good)
+        way_in
+            .trouble
+            .unwrap_or_else(|| Value::badge("open", Tone::Good))
     } else {
         let failed = explained.steps.iter().find(|step| !step.passes);
         Value::badge("unreachable", Tone::Neutral)
             .detail(for_browser(failed.map_or("", |step| &step.detail)))
     };
-    let address = match url(way_in) {
-        Some(url) => Value {
-            url: Some(url.clone()),
-            ..url.into()
-        },
-        None => Value::code(public(way_in)),
-    };
     Ok(vec![
-        address,
-        port(way_in).into(),
+        way_in.address,
+        port.into(),
         state,
         Value::buttons(buttons),
     ])
@@ -125,7 +168,9 @@ pub async fn internet(visit: &Visit, instance: &Instance) -> Result<Card> {
     let rules = Vec::from_iter(groups.into_iter().flat_map(|group| group.rules));
     let mut rows = Vec::new();
     if instance.desired_state() != DesiredState::Deleted {
-        for way_in in ways_in(instance, &rules).iter().take(CHECKED_PORTS_MAX) {
+        let mut ways_in = Vec::from_iter(instance.published_names.iter().map(WayIn::from));
+        ways_in.extend(reachable_ports(instance, &rules).iter().map(WayIn::from));
+        for way_in in ways_in.into_iter().take(CHECKED_PORTS_MAX) {
             rows.push(way_in_row(visit, instance, &rules, way_in).await?);
         }
     }
@@ -141,7 +186,11 @@ pub async fn internet(visit: &Visit, instance: &Instance) -> Result<Card> {
         &["Public address", "Port", "State", "Actions"],
     )
     .rows(rows);
-    Ok(Card::new("Reachable from the internet")
+    let mut card = Card::new("Reachable from the internet");
+    if published_name::domain(visit).await?.is_some() {
+        card = card.button(published_name::button(visit, &instance.name));
+    }
+    Ok(card
         .button(exposed_port::button(visit, &instance.name))
         .with(table.or(none)))
 }
@@ -182,7 +231,12 @@ async fn show(visit: Visit) -> Result<Page> {
         .card(firewall(&visit, &instance).await?)
         .card(addresses)
         .command(command("show", &instance))
-        .watch(&["security_group", "exposed_port", "address"]))
+        .watch(&[
+            "security_group",
+            "exposed_port",
+            "published_name",
+            "address",
+        ]))
 }
 
 async fn open_form(visit: Visit) -> Result<Form> {
@@ -203,10 +257,25 @@ async fn open_form(visit: Visit) -> Result<Form> {
         .help("For UDP, write `53/udp`.");
     Ok(titled_form(&instance, "Open the firewall of", "Open the firewall", command)
         .summary("Anybody can then connect to these ports, if they are exposed or the server has a public address.")
-        .field(field).preview(Part::text("The command needs a group with these rules, which this form makes.")))
+        .field(field))
 }
 
-pub async fn open_ports(visit: &Visit, instance: &str, ports: &str) -> Result<()> {
+/// Opens the firewall for a new exposed port or name, if its form asks for that.
+pub async fn open_if_checked(visit: &Visit, instance: &str, port: &str) {
+    if !visit.is_checked("open") {
+        return;
+    }
+    // The only warning is that the firewall blocks the port.
+    visit.warnings.take();
+    // After an error, the server's page shows the port as blocked.
+    if let Err(error) = open_ports(visit, instance, port).await {
+        visit
+            .warnings
+            .add_error("the firewall was not opened", &error);
+    }
+}
+
+async fn open_ports(visit: &Visit, instance: &str, ports: &str) -> Result<()> {
     let ports = public_ports::parse(ports).map_err(|rule| Error::invalid("ports", rule))?;
     if ports.is_empty() {
         return Err(Error::invalid("ports", "Enter a port, such as 80."));

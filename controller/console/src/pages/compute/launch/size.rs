@@ -132,6 +132,7 @@ fn name(row: &QuotaLeft) -> &str {
         "disk_mib" => "Disk",
         "addresses" => "Address",
         "exposed_ports" => "Exposed port",
+        "names" => "Web address",
         other => other,
     }
 }

@@ -15,6 +15,9 @@ use crate::route::Route;
 use crate::view::{Command, Control, Field, Form};
 use crate::visit::Visit;
 
+/// Nearly every system answers on this port once it has booted.
+const SSH_PORT: u32 = 22;
+
 pub fn routes() -> Vec<Route> {
     vec![
         Route::action("/groups/create", create_form, create),
@@ -109,7 +112,13 @@ async fn create_form(visit: Visit) -> Result<Form> {
         .field(setting::security_groups(&visit).await?)
         .field(label::field())
         .preview(setting::price(&visit, new_member_template(&visit), size).await);
-    Ok(setting::with_policy(form, ScalingPolicy::default()))
+    Ok(setting::with_policy(
+        form,
+        ScalingPolicy {
+            ready_port: Some(SSH_PORT),
+            ..Default::default()
+        },
+    ))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
@@ -176,6 +185,13 @@ async fn change_form(visit: Visit) -> Result<Form> {
         .field(setting::user_data(
             "Leave it empty to keep the current user-data.",
         ))
+        .field(
+            Field::checkbox(
+                "replace_members",
+                "Replace all members in turn, even if nothing changes",
+            )
+            .flag("--replace-members"),
+        )
         .preview(
             setting::price(
                 &visit,
@@ -197,6 +213,7 @@ async fn update(visit: Visit) -> Result<Done> {
         image: visit.get("image"),
         instance_type: visit.get("instance_type"),
         user_data: user_data(&visit).map(Into::into),
+        replace_members: visit.is_checked("replace_members"),
         ..Default::default()
     };
     let group = visit.client.call("change scaling group", request).await?;

@@ -1,6 +1,7 @@
 //! The fields of a scaling group's policy and template, and the price of its members.
 
 use nube_client::error::Result;
+use nube_present::resource::compute::scaling_group::parse_ready_port;
 use nube_present::resource::compute::scaling_group::{parse_target, parse_time};
 use nube_present::text::mib;
 use nube_proto::rpc;
@@ -24,6 +25,7 @@ pub fn policy(visit: &Visit) -> Result<ScalingPolicy> {
         warmup_seconds: visit.parse("warmup_seconds", parse_time)?,
         grace_seconds: visit.parse("grace_seconds", parse_time)?,
         drain_seconds: visit.parse("drain_seconds", parse_time)?,
+        ready_port: visit.parse("ready_port", parse_ready_port)?,
     })
 }
 
@@ -35,10 +37,7 @@ pub fn with_policy(form: Form, current: ScalingPolicy) -> Form {
     let target = Field::text("cpu_target_percent", "CPU target")
         .help("The average CPU use to maintain, such as `60%`, or `off` for a fixed size.")
         .flag("--cpu-target");
-    let percent = current.cpu_target_percent.map(|percent| match percent {
-        0 => "off".to_owned(),
-        _ => percent.to_string(),
-    });
+    let ready_port = Field::text("ready_port", "Ready port").help("A new member counts only after it answers on this TCP port, such as `80`, `22` for SSH, or `off`.").flag("--ready-port");
     let fields = [
         (
             count("min", "Minimum number of members", "--min"),
@@ -48,7 +47,8 @@ pub fn with_policy(form: Form, current: ScalingPolicy) -> Form {
             count("max", "Maximum number of members", "--max"),
             current.max.map(|max| max.to_string()),
         ),
-        (target, percent),
+        (target, current.cpu_target_percent.map(number_or_off)),
+        (ready_port, current.ready_port.map(number_or_off)),
         (
             time(
                 "cooldown_seconds",
@@ -179,4 +179,11 @@ pub async fn price(visit: &Visit, member: LaunchInstancesRequest, size: u32) -> 
         ("Per hour", total(preview.price_nanos_per_hour)),
         ("Per month", total(preview.price_nanos_per_month)),
     ])
+}
+
+fn number_or_off(number: u32) -> String {
+    match number {
+        0 => "off".to_owned(),
+        _ => number.to_string(),
+    }
 }

@@ -14,7 +14,7 @@ use crate::view::{Choice, Field};
 use crate::visit::Visit;
 
 /// The name, label and flag of each part of the quota.
-const QUOTA_FIELDS: [(&str, &str, &str); 9] = [
+const QUOTA_FIELDS: [(&str, &str, &str); 10] = [
     ("instances", "Most servers", "--instances"),
     ("vcpus", "Most vCPUs", "--vcpus"),
     ("memory_mib", "Most memory (MiB)", "--memory-mib"),
@@ -24,6 +24,7 @@ const QUOTA_FIELDS: [(&str, &str, &str); 9] = [
     ("image_mib", "Most space for images (MiB)", "--image-mib"),
     ("addresses", "Most public addresses", "--addresses"),
     ("exposed_ports", "Most exposed ports", "--exposed-ports"),
+    ("names", "Most web addresses", "--names"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,10 +38,10 @@ pub enum Purpose {
 pub async fn fields(visit: &Visit, purpose: Purpose) -> Result<Vec<Field>> {
     let currency = budget::get(visit).await?.currency;
     let mut spending = Field::text("spending_nanos", format!("Spending limit ({currency})"))
-        .help("For each project, without VAT.")
+        .help("For each project, without VAT. It covers the whole time, unless you choose a month.")
         .flag("--limit");
     let mut end = Field::text("ends_at_ms", "End")
-        .help("Servers stop then. Give a UTC date such as `2030-07-31`, or a time from now such as `90d`.")
+        .help("Servers stop then, and are deleted after the grace time, which is 14 days at first. Give a UTC date such as `2030-07-31`, or a time from now such as `90d`.")
         .flag("--ends");
     match purpose {
         Purpose::Class => {
@@ -120,6 +121,7 @@ pub fn copy_from(child: &Child, field: Field) -> Field {
         "image_mib" if quota.image_mib > 0 => field.initially(quota.image_mib),
         "addresses" if quota.addresses > 0 => field.initially(quota.addresses),
         "exposed_ports" if quota.exposed_ports > 0 => field.initially(quota.exposed_ports),
+        "names" if quota.names > 0 => field.initially(quota.names),
         _ => field,
     }
 }
@@ -163,5 +165,6 @@ pub fn quota(visit: &Visit) -> Result<ChildQuota> {
         addresses: visit.parse("addresses", parse_count)?,
         image_mib: visit.parse("image_mib", parse_size)?,
         exposed_ports: visit.parse("exposed_ports", parse_count)?,
+        names: visit.parse("names", parse_count)?,
     })
 }

@@ -1,22 +1,22 @@
-//! Forms that create and delete a load balancer, and drain its targets.
+//! Forms that create, change and delete a load balancer, and drain its targets.
 
 use nube_client::error::{Error, Exit, Result};
-use nube_present::resource::network::load_balancer::parse_listener;
 use nube_proto::v1::{
-    CreateLoadBalancerRequest, DeleteLoadBalancerRequest, HealthCheck, ListAddressesRequest,
-    Listener, SetTargetDrainingRequest,
+    CreateLoadBalancerRequest, DeleteLoadBalancerRequest, LoadBalancer, SetTargetDrainingRequest,
+    UpdateLoadBalancerRequest,
 };
 
-use super::{LIST, get, path};
+use super::{LIST, get, path, setting};
 use crate::action::Done;
-use crate::pages::choice::{self, CHOICES_MAX};
+use crate::pages::choice;
 use crate::route::Route;
-use crate::view::{Command, Control, Field, Form, Part};
+use crate::view::{Command, Field, Form, Part};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
     vec![
         Route::action("/load-balancers/create", create_form, create),
+        Route::action("/load-balancers/{id}/change", change_form, change),
         Route::action(
             "/load-balancers/{id}/targets/{target}/drain",
             drain_form,
@@ -31,90 +31,87 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn address_field(visit: &Visit) -> Result<Field> {
-    let request = ListAddressesRequest {
-        page_size: CHOICES_MAX,
+async fn create_form(visit: Visit) -> Result<Form> {
+    let defaults = LoadBalancer {
+        keep_client_address: true,
+        apply_security_groups: true,
         ..Default::default()
     };
-    let list = visit.client.call("list addresses", request).await?;
-    let unused = list
-        .addresses
+    let form = Form::new(
+        "Create a load balancer",
+        "Create load balancer",
+        Command::new("load-balancer create"),
+    )
+    .parent("Load balancers", LIST)
+    .field(Field::new_name("front"))
+    .field(choice::network(&visit, "The default network").await?);
+    Ok(setting::fields(&visit, &defaults)
+        .await?
         .into_iter()
-        .filter(|address| address.target_name.is_empty());
-    let names = unused.map(|address| address.address);
-    Ok(choice::field(
-        "elastic_address",
-        "Public address",
-        "None",
-        names,
-        &list.next_page_token,
-    )
-    .help("One of your unused addresses. Without one, only servers of the network reach it.")
-    .flag("--address"))
-}
-
-async fn create_form(visit: Visit) -> Result<Form> {
-    let listeners = Field::new(Control::Area, "listeners", "Listeners")
-        .required()
-        .example("tcp:80:8080")
-        .help("One on each line, as `PROTOCOL:PORT` or `PROTOCOL:PORT:TARGET-PORT`.")
-        .flag("--listener");
-    let labels = Field::text("target_labels", "Target labels")
-        .required()
-        .example("app=web")
-        .help("Targets are the network's servers with all of them, as `app=web,tier=front`.")
-        .flag("--target-label");
-    let check = |name, label| Field::new(Control::Number, name, label).advanced();
-    let port = check("health_port", "Health check port")
-        .help("A healthy target accepts TCP on it. By default, the first target port.")
-        .flag("--health-port");
-    let interval = check("health_interval", "Health check interval")
-        .help("Seconds between two checks.")
-        .flag("--health-interval");
-    let threshold = check("health_threshold", "Health check threshold")
-        .help("This many equal results in a row change a target's health.")
-        .flag("--health-threshold");
-    let command = Command::new("load-balancer create");
-    Ok(
-        Form::new("Create a load balancer", "Create load balancer", command)
-            .parent("Load balancers", LIST)
-            .field(Field::new_name("front"))
-            .field(listeners)
-            .field(labels)
-            .field(choice::network(&visit, "The default network").await?)
-            .field(address_field(&visit).await?)
-            .field(port)
-            .field(interval)
-            .field(threshold),
-    )
-}
-
-fn parse_listeners(text: &str) -> Result<Vec<Listener>, String> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    lines.map(parse_listener).collect()
+        .fold(form, Form::field))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
-    let health_check = HealthCheck {
-        port: visit.number("health_port")?.unwrap_or(0),
-        interval_seconds: visit.number("health_interval")?.unwrap_or(0),
-        threshold: visit.number("health_threshold")?.unwrap_or(0),
-    };
-    let labels = visit.parse("target_labels", nube_types::label::parse)?;
     let request = CreateLoadBalancerRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
         network: visit.get("network"),
-        listeners: visit
-            .parse("listeners", parse_listeners)?
-            .unwrap_or_default(),
-        target_labels: labels.unwrap_or_default(),
-        health_check: Some(health_check),
+        listeners: setting::listeners_of(&visit)?,
+        target_labels: setting::target_labels(&visit)?,
+        health_check: Some(setting::health_check(&visit)?),
         elastic_address: visit.get("elastic_address"),
+        health_path: visit.get("health_path"),
+        keep_client_address: visit.is_checked("keep_client_address"),
+        apply_security_groups: visit.is_checked("apply_security_groups"),
         ..Default::default()
     };
     let balancer = visit.client.call("create load balancer", request).await?;
     Ok(Done::created(path(&balancer), &balancer.name))
+}
+
+async fn change_form(visit: Visit) -> Result<Form> {
+    let balancer = get(&visit).await?;
+    let is_turned_off = |name| visit.is_posted && !visit.is_checked(name);
+    let command = Command::new("load-balancer update")
+        .argument(&balancer.name)
+        .switch(
+            "--keep-client-address=false",
+            is_turned_off("keep_client_address"),
+        )
+        .switch(
+            "--apply-security-groups=false",
+            is_turned_off("apply_security_groups"),
+        );
+    let form = Form::new(
+        format!("Change {}", balancer.name),
+        "Change load balancer",
+        command,
+    )
+    .summary("Open connections continue, unless they lose their listener, target or permission.")
+    .parent(&balancer.name, path(&balancer));
+    Ok(setting::fields(&visit, &balancer)
+        .await?
+        .into_iter()
+        .fold(form, Form::field))
+}
+
+async fn change(visit: Visit) -> Result<Done> {
+    let request = UpdateLoadBalancerRequest {
+        request_id: visit.request_id(),
+        load_balancer: visit.parameter("id"),
+        listeners: setting::listeners_of(&visit)?,
+        target_labels: setting::target_labels(&visit)?,
+        health_check: Some(setting::health_check(&visit)?),
+        elastic_address: Some(visit.get("elastic_address")),
+        health_path: Some(visit.get("health_path")),
+        keep_client_address: Some(visit.is_checked("keep_client_address")),
+        apply_security_groups: Some(visit.is_checked("apply_security_groups")),
+    };
+    let balancer = visit.client.call("update load balancer", request).await?;
+    Ok(Done::go(
+        path(&balancer),
+        format!("Changed `{}`.", balancer.name),
+    ))
 }
 
 async fn target_form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use nube_state::network::address;
 use nube_state::network::exposed_port::{self, ExposedPort};
+use nube_state::network::security_group::Direction;
 use nube_state::network::uplink::{self, external, port_range};
 use nube_state::{Address, AddressTarget, Instance, Kind};
 use nube_types::NodeId;
@@ -98,6 +99,7 @@ impl Walk<'_> {
                     ),
                 }
             }
+            To::Published(published) => self.published(source, published),
             To::Internet(_) => Ok(()),
             To::Service(address) | To::Nobody(address) => {
                 let detail = format!("{address} is not an elastic address of this project");
@@ -156,6 +158,14 @@ impl Walk<'_> {
                 ),
                 None => "make it with an elastic address".to_owned(),
             };
+            if let Some(published) =
+                nube_state::network::published_name::owned_by(state, target.key()).next()
+            {
+                advice = format!(
+                    "the web reaches it as {}; for other traffic, {advice}",
+                    published.name
+                );
+            }
             if packet.port > 0 && !uplink::current(state).port_ranges.is_empty() {
                 advice += &format!(
                     ", or `cloudctl expose {name} {}/{}`",
@@ -213,7 +223,7 @@ impl Walk<'_> {
     }
 
     /// Blocks the packet if the host that owns the public address is silent or gone.
-    fn edge(&mut self, stage: &str, node: Option<NodeId>) -> Step {
+    pub(super) fn edge(&mut self, stage: &str, node: Option<NodeId>) -> Step {
         match node.and_then(|id| self.state.nodes.get(&id)) {
             Some(host) if !host.reachable || host.trust.gone => self.block(
                 stage,
@@ -226,6 +236,16 @@ impl Walk<'_> {
 
     /// Checks the last stages of a packet that has entered the target's network.
     fn deliver(&mut self, target: AddressTarget, source: &Other) -> Step {
+        self.deliver_filtered(target, source, false)
+    }
+
+    /// With `is_always_filtered`, the targets' groups apply whatever the load balancer's options.
+    pub(super) fn deliver_filtered(
+        &mut self,
+        target: AddressTarget,
+        source: &Other,
+        is_always_filtered: bool,
+    ) -> Step {
         match target {
             AddressTarget::Instance(id) => {
                 let to = self.target(id)?;
@@ -242,7 +262,11 @@ impl Walk<'_> {
                     );
                 };
                 self.gateway(balancer.network, balancer.address)?;
-                self.balancer(balancer, |walk, target, _| walk.acl(target, source))
+                let is_filtered = is_always_filtered || balancer.options.is_filtered();
+                self.balancer(balancer, |walk, target, packet| match is_filtered {
+                    true => walk.rules(target, Direction::Ingress, packet, source),
+                    false => walk.acl(target, source),
+                })
             }
         }
     }

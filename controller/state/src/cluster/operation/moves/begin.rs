@@ -152,6 +152,7 @@ pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outc
     }
     crate::cluster::node::set_drained(state, command.node, true)?;
     crate::network::nat_gateway::leave(state, |node| node.facts.id == command.node);
+    crate::network::load_balancer::edge::leave(state, command.node);
     // The subjects are read from a view, which does not see the new operations.
     let before = state.clone();
     let mut ids = operation::free_ids(&before, command.first_operation);

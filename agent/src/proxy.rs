@@ -1,0 +1,250 @@
+//! Runs HAProxy for the published names, on the one host that is their edge.
+//!
+//! ```text
+//!  leader ─ settings ─┐               ┌─► a new process, from files that hold everything
+//!  network ─ sites ───┼─► this task ──┤
+//!  any controller ─ certificates ─┘   └─► changes to the running one, through its admin socket
+//! ```
+//!
+//! Names and certificates change without a new process, so they disturb no connection. Anything
+//! else starts a new process: other settings, a restart of the agent, or a change that has failed.
+//! The new one takes over the listening sockets, and the old one finishes its connections.
+
+mod admin;
+mod certificates;
+mod config;
+mod maps;
+mod process;
+mod revoke;
+
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nube_os::durable;
+use nube_os::problem::Effect;
+use nube_proto::agent::v1::ProxySettings;
+use prost::Message;
+use tokio::sync::watch;
+
+use self::admin::Admin;
+use self::certificates::Certificates;
+use self::config::Settings;
+pub use self::process::stop;
+use self::process::{Listeners, Process};
+use crate::failure::{self, Work};
+use crate::network::published::Sites;
+use crate::session::blobs::Controllers;
+
+const RETRY: Duration = Duration::from_secs(2);
+/// A process that ends at once must not be started again in a tight loop.
+const RESTART_PAUSE: Duration = Duration::from_millis(200);
+const SETTINGS_FILE: &str = "settings";
+
+const PROXY: Work = Work {
+    check: "proxy",
+    effect: Effect::Degraded,
+    advice: "the agent keeps trying; published names may be down or outdated meanwhile",
+};
+const CERTIFICATES: Work = Work {
+    check: "proxy's certificates",
+    effect: Effect::Degraded,
+    advice: "the agent keeps trying; the earlier certificates stay in use",
+};
+
+pub struct Parts {
+    pub directory: PathBuf,
+    /// This is `None` until a leader has sent settings to this agent.
+    pub settings: watch::Receiver<Option<ProxySettings>>,
+    pub sites: watch::Receiver<Option<Sites>>,
+    pub controllers: Controllers,
+}
+
+/// A process with what it has been given.
+struct Running {
+    process: Process,
+    settings: Settings,
+    sites: Sites,
+}
+
+struct Task {
+    parts: Parts,
+    /// The settings on disk, with which the proxy starts while there is no leader.
+    stored: ProxySettings,
+    listeners: Listeners,
+    certificates: Certificates,
+    running: Option<Running>,
+    /// A process of this or an earlier agent may exist.
+    may_run: bool,
+}
+
+pub fn directory(data_dir: &Path) -> PathBuf {
+    // Processes are found by this path, so it must not depend on how the agent was started.
+    data_dir
+        .canonicalize()
+        .unwrap_or_else(|_| data_dir.to_owned())
+        .join("proxy")
+}
+
+pub fn remove_files(directory: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Creates a directory that only root can read, unless it exists.
+fn create_private(directory: &Path) -> io::Result<()> {
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+}
+
+fn read_settings(directory: &Path) -> io::Result<ProxySettings> {
+    match std::fs::read(directory.join(SETTINGS_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ProxySettings::default()),
+        bytes => Ok(ProxySettings::decode(&bytes?[..])?),
+    }
+}
+
+pub async fn run(parts: Parts) {
+    let stored = read_settings(&parts.directory).unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot read the proxy's settings; waiting for the leader's");
+        ProxySettings::default()
+    });
+    let mut task = Task {
+        stored,
+        listeners: Listeners::default(),
+        certificates: Certificates::new(&parts.directory),
+        running: None,
+        may_run: parts.directory.exists(),
+        parts,
+    };
+    loop {
+        let served = task.serve().await;
+        failure::track(PROXY, &served);
+        let fetched = task.fetch_certificates().await;
+        failure::track(CERTIFICATES, &fetched);
+        let pause = match (served, fetched) {
+            (Ok(()), Ok(())) if task.running.is_some() && task.certificates.has_pending() => {
+                Some(Duration::ZERO)
+            }
+            (Ok(()), Ok(())) => None,
+            _ => Some(RETRY),
+        };
+        tokio::select! {
+            Ok(()) = task.parts.settings.changed() => {}
+            Ok(()) = task.parts.sites.changed() => {}
+            () = ended(task.running.as_ref()) => {
+                tracing::warn!("the proxy has ended; starting it again");
+                task.running = None;
+                tokio::time::sleep(RESTART_PAUSE).await;
+            }
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+    }
+}
+
+async fn ended(running: Option<&Running>) {
+    match running {
+        Some(running) => running.process.ended().await,
+        None => std::future::pending().await,
+    }
+}
+
+impl Task {
+    /// Makes the proxy serve the current sites with the current settings.
+    async fn serve(&mut self) -> io::Result<()> {
+        let sites = self.parts.sites.borrow_and_update().clone();
+        let Some(settings) = self.current_settings()? else {
+            return self.shut_down().await;
+        };
+        // Until the networks are known, the process of an earlier agent goes on as it is.
+        let Some(sites) = sites else {
+            return Ok(());
+        };
+        match self
+            .running
+            .take()
+            .filter(|running| running.settings == settings)
+        {
+            Some(running) => self.update(running, sites).await,
+            // A cluster that publishes nothing needs neither the program nor its ports.
+            None if sites.is_empty()
+                && settings.console.is_none()
+                && process::find(&self.parts.directory)?.is_empty() =>
+            {
+                Ok(())
+            }
+            None => self.start(settings, sites).await,
+        }
+    }
+
+    /// Stores the leader's newest settings. Returns `None` if this host is not the edge.
+    fn current_settings(&mut self) -> io::Result<Option<Settings>> {
+        let sent = self.parts.settings.borrow_and_update().clone();
+        if let Some(sent) = sent.filter(|sent| *sent != self.stored) {
+            create_private(&self.parts.directory)?;
+            self.may_run = true;
+            durable::replace(
+                &self.parts.directory.join(SETTINGS_FILE),
+                &sent.encode_to_vec(),
+                durable::SECRET,
+            )?;
+            self.stored = sent;
+        }
+        Settings::check(&self.stored).map_err(io::Error::other)
+    }
+
+    async fn shut_down(&mut self) -> io::Result<()> {
+        self.running = None;
+        self.listeners = Listeners::default();
+        self.certificates = Certificates::new(&self.parts.directory);
+        if self.may_run {
+            stop(&self.parts.directory).await?;
+            remove_files(&self.parts.directory)?;
+            self.may_run = false;
+        }
+        Ok(())
+    }
+
+    async fn start(&mut self, settings: Settings, sites: Sites) -> io::Result<()> {
+        let directory = &self.parts.directory;
+        self.certificates.load(&settings, &sites)?;
+        maps::write(directory, &sites)?;
+        let process = Process::start(directory, &settings, &mut self.listeners).await?;
+        tracing::info!(names = sites.len(), "the proxy has started");
+        self.running = Some(Running {
+            process,
+            settings,
+            sites,
+        });
+        Ok(())
+    }
+
+    /// After an error the proxy's contents are unknown, so the next pass starts a new process.
+    async fn update(&mut self, mut running: Running, sites: Sites) -> io::Result<()> {
+        let admin = Admin::new(&self.parts.directory);
+        admin
+            .run_silent(&maps::changes(&running.sites, &sites))
+            .await?;
+        revoke::cut_connections(&admin, &running.sites, &sites).await?;
+        self.certificates
+            .follow(&admin, &running.sites, &sites)
+            .await?;
+        running.sites = sites;
+        self.running = Some(running);
+        Ok(())
+    }
+
+    async fn fetch_certificates(&mut self) -> io::Result<()> {
+        if self.running.is_none() {
+            return Ok(());
+        }
+        self.certificates
+            .fetch_some(&Admin::new(&self.parts.directory), &self.parts.controllers)
+            .await
+    }
+}

@@ -1,0 +1,100 @@
+//! Ends the open requests and WebSockets of clients that have lost their access. The proxy checks a
+//! client only when a request begins.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddrV4};
+
+use nube_types::net::IpPrefix;
+use tokio::io::AsyncBufReadExt;
+
+use super::admin::{ANSWER_WAIT, Admin};
+use super::maps::changed_sites;
+use crate::network::published::Sites;
+
+/// The clients that each of some targets still lets in.
+type Remaining<'a> = BTreeMap<SocketAddrV4, Vec<&'a IpPrefix>>;
+
+/// Returns the targets from which a change has taken any client.
+fn narrowed<'a>(before: &Sites, after: &'a Sites) -> Remaining<'a> {
+    let mut remaining = Remaining::new();
+    for (_, old, new) in changed_sites(before, after) {
+        for backend in old.iter().flat_map(|site| &site.backends) {
+            let current = new
+                .iter()
+                .flat_map(|site| &site.backends)
+                .find(|current| current.alias == backend.alias);
+            let is_kept = |range: &IpPrefix| {
+                current
+                    .iter()
+                    .flat_map(|current| &current.allowed)
+                    .any(|wider| wider.contains(*range))
+            };
+            if !backend.allowed.iter().all(is_kept) {
+                remaining.insert(backend.alias, Vec::new());
+            }
+        }
+    }
+    if !remaining.is_empty() {
+        // Several names may lead to one target.
+        for backend in after.values().flat_map(|site| &site.backends) {
+            if let Some(ranges) = remaining.get_mut(&backend.alias) {
+                ranges.extend(&backend.allowed);
+            }
+        }
+    }
+    remaining
+}
+
+fn value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+    line.split_whitespace()
+        .find_map(|word| word.strip_prefix(key))
+}
+
+/// Parses the first line of a stream in the answer to `show sess all`.
+fn stream_and_client(line: &str) -> Option<(String, IpAddr)> {
+    let (stream, _) = line
+        .split_once(": ")
+        .filter(|(stream, _)| stream.starts_with("0x"))?;
+    let (client, _port) = value(line, "source=")?.rsplit_once(':')?;
+    Some((
+        stream.to_owned(),
+        client.trim_matches(['[', ']']).parse().ok()?,
+    ))
+}
+
+fn target(line: &str) -> Option<SocketAddrV4> {
+    value(line.trim_start().strip_prefix("server=")?, "addr=")?
+        .parse()
+        .ok()
+}
+
+async fn forbidden_streams(admin: &Admin, remaining: &Remaining<'_>) -> io::Result<Vec<String>> {
+    let mut lines = admin.open("show sess all").await?.split(b'\n');
+    let mut forbidden = Vec::new();
+    let mut current = None;
+    while let Some(line) = lines.next_segment().await? {
+        let line = String::from_utf8_lossy(&line);
+        if line.starts_with("0x") {
+            current = stream_and_client(&line);
+        } else if let Some(ranges) = target(&line).and_then(|target| remaining.get(&target))
+            && let Some((stream, client)) = current.take()
+            && !ranges.iter().any(|range| range.has(client))
+        {
+            forbidden.push(stream);
+        }
+    }
+    Ok(forbidden)
+}
+
+pub async fn cut_connections(admin: &Admin, before: &Sites, after: &Sites) -> io::Result<()> {
+    let remaining = narrowed(before, after);
+    if remaining.is_empty() {
+        return Ok(());
+    }
+    for stream in tokio::time::timeout(ANSWER_WAIT, forbidden_streams(admin, &remaining)).await?? {
+        // The only refusal is for a stream that has ended meanwhile.
+        admin.ask(&format!("shutdown session {stream}")).await?;
+    }
+    Ok(())
+}

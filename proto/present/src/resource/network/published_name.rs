@@ -1,0 +1,81 @@
+//! How published names are shown: as a list, and in the details of their targets.
+
+use nube_proto::v1::{ExplainPathRequest, PublishedName, PublishedNameState};
+use nube_types::InstanceId;
+
+use crate::text::{or_dash, time};
+use crate::view::{Fields, Tone, Value, View};
+
+/// Returns the question whether a request from the internet arrives at the name's target.
+pub fn path_from_internet(published: &PublishedName) -> ExplainPathRequest {
+    ExplainPathRequest {
+        from: "internet".to_owned(),
+        to: published.name.clone(),
+        protocol: "tcp".to_owned(),
+        port: public_port(&published.url),
+    }
+}
+
+fn public_port(url: &str) -> u32 {
+    let stated = url.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    stated.unwrap_or(if url.starts_with("https:") { 443 } else { 80 })
+}
+
+pub fn state(published: &PublishedName) -> Value {
+    let state = match published.state() {
+        PublishedNameState::Ready if published.problem.is_empty() => {
+            Value::new("ready", Tone::Good)
+        }
+        PublishedNameState::Ready => Value::new("at risk", Tone::Warning),
+        PublishedNameState::AwaitingCertificate => Value::new("no certificate", Tone::Busy),
+        PublishedNameState::Suspended => Value::new("suspended", Tone::Bad),
+        PublishedNameState::Unspecified => Value::new("unknown", Tone::Neutral),
+    };
+    state.detail(&published.problem)
+}
+
+/// Adds a target's names to its details.
+pub(crate) fn describe(fields: Fields, names: &[PublishedName]) -> Fields {
+    let urls = names
+        .iter()
+        .map(|published| format!("{} to port {}", published.url, published.port));
+    fields.with_if(
+        !names.is_empty(),
+        "names|Web addresses",
+        Value::items(urls, ", "),
+    )
+}
+
+impl View for PublishedName {
+    const NONE: &str = "no published names; `cloudctl publish NAME PORT` adds one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let kind = if self.target_id.starts_with(InstanceId::PREFIX) {
+            "instance"
+        } else {
+            "load_balancer"
+        };
+        Fields::new("-URL", &self.url)
+            .with(
+                "TARGET",
+                Value::link(&self.target_name, kind, &self.target_id),
+            )
+            .with(">PORT", self.port)
+            .with("STATE", state(self))
+            .with("+ID", &self.id)
+            .with(
+                "+CERTIFICATE UNTIL",
+                or_dash(&time(self.certificate_expires_at_ms)),
+            )
+            .with("+CREATED", time(self.created_at_ms))
+            .with("/LABELS", Value::labels(&self.labels))
+    }
+
+    fn footnote(&self) -> Option<String> {
+        (!self.problem.is_empty()).then(|| format!("{}: {}", self.name, self.problem))
+    }
+
+    fn summary(&self) -> Value {
+        state(self)
+    }
+}
