@@ -291,6 +291,17 @@ fn restored_disks_match_the_model() -> Result<()> {
 }
 
 #[test]
+#[ignore = "suite network"]
+fn published_names_leave_nothing_behind() -> Result<()> {
+    let history = |world: &mut World| {
+        options::publish(world)?;
+        check::everything(world)?;
+        check::nothing_is_left(world)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
+#[test]
 #[ignore = "suite identity"]
 fn a_class_leaves_its_parent_as_the_model_has_it() -> Result<()> {
     let history = |world: &mut World| {
