@@ -75,7 +75,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 reason: "guests are simulated".to_owned(),
             };
             let driver = SimulatedDriver::new();
-            serve(config, driver, &facts, &answer, deadline, None).await
+            serve(config, driver, (&facts, &answer), deadline, None).await
         }
         DriverKind::Qemu => {
             let probe = probe(&config, &facts)?;
@@ -111,8 +111,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             serve(
                 config,
                 driver,
-                &facts,
-                &answer,
+                (&facts, &answer),
                 deadline,
                 Some((networks, health)),
             )
@@ -228,8 +227,7 @@ fn image_cache(
 async fn serve<D: Driver + Storage>(
     config: Config,
     driver: D,
-    facts: &Fingerprint,
-    answer: &Answer,
+    host @ (facts, _): (&Fingerprint, &Answer),
     deadline: Deadline,
     real_host: Option<(TenantNetworks, Health)>,
 ) -> anyhow::Result<()> {
@@ -274,7 +272,6 @@ async fn serve<D: Driver + Storage>(
     );
     crate::exporter::start(&config, view.clone());
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
-    let host = (facts, answer);
     let hello = watch::Sender::new(hello(&config, host, driver.name(), agent_epoch, overlay));
     tasks.spawn(driver.clone().run_sleepers(hello.borrow().memory_mib));
     let shared = Arc::new(link::Shared {
