@@ -208,6 +208,7 @@ impl Bench {
     fn compare_publishing(&self) -> Result<Measurement> {
         let labels =
             |prefix: String, count| (0..count).map(move |number| format!("{prefix}-{number}"));
+        self.ctl("node overcommit node-1 --cpu 2000")?;
         for number in 1..NETWORKS {
             self.ctl(&format!(
                 "network create net{number} --cidr 10.{number}.0.0/16"

@@ -61,6 +61,8 @@ pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
 
 /// A tenant's name with the operator's certificate, and the console, both on port 443.
 pub fn name_and_console_share_port_443(host: &Host) -> Result<()> {
+    host.run(r#"sed -i '/^console_listen/s/]/, "127.0.0.1:8101"]/' /var/lib/nube/controller/controller.toml
+        systemctl restart cloud-controller"#)?;
     host.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=apps \
             -addext 'subjectAltName=DNS:*.apps.example.org' -keyout apps.key -out apps.pem
