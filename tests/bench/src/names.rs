@@ -169,6 +169,8 @@ impl Bench {
             let endpoints = Endpoints::read(&self.cloud)?;
             let leader = endpoints.addresses(&self.cloud, false)?;
             let mut client = PublishedNameServiceClient::new(endpoints.connect(&leader[0]).await?);
+            // The proxy would refuse a new connection for each poll as a flood.
+            let mut proxy = BufReader::new(TcpStream::connect((self.edge.as_str(), 80))?);
             let mut times = Vec::new();
             for name in labels {
                 let request = PublishNameRequest {
@@ -180,7 +182,7 @@ impl Bench {
                 };
                 let begun = Instant::now();
                 let published = client.publish_name(request).await?.into_inner();
-                while waits && !self.is_served(&published.name)? {
+                while waits && !is_served(&mut proxy, &published.name)? {
                     ensure!(
                         begun.elapsed() < PATIENCE,
                         "{} is not served",
@@ -192,17 +194,6 @@ impl Bench {
             }
             Ok(times)
         })
-    }
-
-    /// Returns whether the proxy knows the name, which it then redirects to HTTPS.
-    fn is_served(&self, name: &str) -> Result<bool> {
-        let mut stream = TcpStream::connect((self.edge.as_str(), 80))?;
-        stream.write_all(format!("GET / HTTP/1.1\r\nHost: {name}\r\n\r\n").as_bytes())?;
-        Ok(BufReader::new(stream)
-            .lines()
-            .next()
-            .context("no answer")??
-            .contains(" 307 "))
     }
 
     fn compare_publishing(&self) -> Result<Measurement> {
@@ -278,4 +269,19 @@ fn requests_per_second(port: u16, seconds: u32) -> Result<f64> {
         .lines()
         .find_map(|line| line.strip_prefix("Requests/sec:"));
     Ok(rate.with_context(|| report.clone())?.trim().parse()?)
+}
+
+/// Returns whether the proxy knows the name, which it then redirects to HTTPS.
+fn is_served(proxy: &mut BufReader<TcpStream>, name: &str) -> Result<bool> {
+    proxy
+        .get_mut()
+        .write_all(format!("HEAD / HTTP/1.1\r\nHost: {name}\r\n\r\n").as_bytes())?;
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        ensure!(
+            proxy.read_line(&mut head)? > 0,
+            "the proxy has closed the connection"
+        );
+    }
+    Ok(head.starts_with("HTTP/1.1 307 "))
 }
