@@ -24,7 +24,8 @@ pub fn teach(world: &mut World) -> Result<()> {
     world.ok("child create job --limit 1")?;
     world.admin("image publish micro-container")?;
     world.ok(&format!(
-        "class create linux --roster {roster} --image micro-container --limit 5 --ends 30d --yes"
+        "class create linux --roster {roster} --links {roster}.links \
+         --image micro-container --limit 5 --ends 30d --yes"
     ))?;
     world.ok("class reset linux --yes")?;
     await_server(world, "/state", &"INSTANCE_STATE_RUNNING".into())?;
