@@ -66,7 +66,7 @@ pub enum HubOutput {
     Warm(Vec<GuestSpec>),
     /// For the network task.
     Networks(NetworkChanges),
-    /// For the proxy.
+    /// The leader has sent new settings, which the proxy's task stores and applies.
     Proxy(ProxySettings),
     /// The digest of the named stream is not the leader's.
     Mismatch(&'static str),

@@ -67,7 +67,7 @@ impl Process {
         self.signal(rustix::process::Signal::CONT)
     }
 
-    /// Sends SIGINT.
+    /// Sends SIGINT, on which a program such as `wrk` prints its report before it ends.
     pub fn interrupt(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::INT)
     }

@@ -46,7 +46,7 @@ pub enum Uplink {
     SetDomain(domain::Settings),
     /// Stop offering names. Fails while one is published.
     RemoveDomain {
-        /// As it was set.
+        /// The domain that `uplink show` prints, such as apps.example.org.
         domain: String,
     },
     /// Add a public IPv6 prefix, for subnets that opt in.

@@ -77,7 +77,7 @@ pub struct Create {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: cloudctl load-balancer update front --health-path /health")]
 pub struct Update {
-    /// Name or id.
+    /// Name or id of the load balancer to change.
     #[arg(add = complete::names("load_balancer"))]
     pub load_balancer: String,
 

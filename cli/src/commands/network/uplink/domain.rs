@@ -24,10 +24,10 @@ pub struct Settings {
     /// One address of that host; '' for all, which is the default.
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// Initially 80.
+    /// TCP port for plain HTTP. Initially 80, where an ACME authority checks each name.
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
     http_port: Option<u32>,
-    /// Initially 443.
+    /// TCP port for HTTPS. Initially 443; any other becomes part of each URL.
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
     https_port: Option<u32>,
     /// Order certificates from `letsencrypt` or an ACME directory's URL, and accept its terms; ''
