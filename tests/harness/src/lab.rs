@@ -7,6 +7,7 @@ pub(crate) mod cuts;
 mod daemon;
 mod network;
 mod slow;
+mod uids;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::Value;
 
+use self::uids::{ReservedUids, UIDS_PER_HOST};
 use crate::cloud::bin;
 use crate::host::Leftovers;
 use crate::run::{Finished, eventually, run};
@@ -34,11 +36,6 @@ const FIRST_HOST: u8 = 31;
 /// A join waits for elections, snapshots and syncs on a busy disk.
 const PATIENCE: Duration = Duration::from_secs(60);
 const CONTEXT: &str = "lab";
-/// Matches the uid range that `bootstrap` assigns to each host.
-const UIDS_PER_HOST: u32 = 4_096;
-/// Above the uids that `cloudctl up` assigns.
-const UIDS_FROM: u32 = 500_000_000;
-
 /// Zone of hosts that run real guests.
 pub const ZONE_REAL: &str = "real";
 /// Zone of hosts whose guests exist in memory only.
@@ -61,6 +58,7 @@ pub struct Lab {
     daemons: BTreeMap<String, Daemon>,
     slow: Vec<Slow>,
     network: Network,
+    uids: ReservedUids,
 }
 
 /// Builds a lab and runs `work` on a thread in the hub namespace. Only that thread and the threads
@@ -113,6 +111,7 @@ impl Lab {
             daemons: BTreeMap::new(),
             slow: Vec::new(),
             network,
+            uids: ReservedUids::take()?,
         })
     }
 
@@ -223,7 +222,7 @@ impl Lab {
         let path = self.dir(&name).join("agent.toml");
         let mut file = fs::OpenOptions::new().append(true).open(path)?;
         let driver = if real { "qemu" } else { "simulated" };
-        let uid_base = UIDS_FROM + UIDS_PER_HOST * u32::from(number);
+        let uid_base = self.uids.first + UIDS_PER_HOST * u32::from(number);
         // The hosts share one physical machine, so each offers only part of it.
         write!(
             file,

@@ -8,6 +8,7 @@ use nube_harness::{SHARED_CLUSTER, WITHOUT_CLUSTERS, remove_abandoned};
 
 use crate::level::Level;
 use crate::program::Program;
+use crate::schedule::Schedule;
 use crate::schedule::cores;
 use crate::signals;
 use crate::supervise::{Ending, Limits, supervise};
@@ -18,6 +19,8 @@ const LIMIT_MIN: Duration = Duration::from_secs(10 * 60);
 /// The limits of jobs without a recorded duration.
 const NEW_JOB_LIMIT: Duration = Duration::from_secs(30 * 60);
 const NEW_SUITE_JOB_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
+/// A job that takes only idle time may have to wait until all others have ended.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(45 * 60);
 /// How long a test in a batch may go on after libtest has called it slow, which takes one minute.
 const OVERTIME: Duration = Duration::from_secs(9 * 60);
 /// The summary repeats so much of each failure, because a long log may be cut or hard to search.
@@ -43,9 +46,17 @@ pub struct Surroundings<'a> {
     pub echoes: bool,
     /// The end of a run that is limited in time.
     pub deadline: Option<Instant>,
+    pub schedule: &'a Schedule,
 }
 
 impl Surroundings<'_> {
+    fn wait_max(&self, job: &str) -> Duration {
+        match self.schedule.cost(job, None).takes_only_idle_time() {
+            true => IDLE_WAIT_MAX,
+            false => Duration::ZERO,
+        }
+    }
+
     fn has_time_for(&self, duration: Duration) -> bool {
         let end = Instant::now() + duration;
         !signals::is_terminated() && self.deadline.is_none_or(|deadline| end < deadline)
@@ -131,7 +142,7 @@ impl<'a> Job<'a> {
         command.args(["--include-ignored", "--nocapture", "--exact"]);
         command.args(&self.tests);
         let mut limits = Limits {
-            total: self.limit(recorded),
+            total: self.limit(recorded) + surroundings.wait_max(&self.name),
             overtime: Duration::MAX,
         };
         if self.is_batch {
@@ -197,6 +208,7 @@ mod test {
         let job = Job::single(&program, Level::Ci, "a".to_owned());
         let hour = Duration::from_secs(3600);
         let surroundings = Surroundings {
+            schedule: &Schedule::default(),
             shared_cluster: Path::new("unused"),
             echoes: false,
             deadline: Some(Instant::now() + hour),

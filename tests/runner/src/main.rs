@@ -106,6 +106,7 @@ fn execute<'a>(
         .map(|minutes| minutes * Duration::from_secs(60));
     let surroundings = Surroundings {
         shared_cluster: shared_cluster.path(),
+        schedule: &schedule,
         echoes: cores == 0 || jobs.len() == 1,
         deadline: allowed.map(|allowed| Instant::now() + allowed),
     };

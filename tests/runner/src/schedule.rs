@@ -30,6 +30,12 @@ pub struct Cost {
     lock: Option<String>,
 }
 
+impl Cost {
+    pub fn takes_only_idle_time(&self) -> bool {
+        self.load == 0
+    }
+}
+
 struct Row {
     load: usize,
     lock: Option<String>,
@@ -37,6 +43,7 @@ struct Row {
     name_part: String,
 }
 
+#[derive(Default)]
 pub struct Schedule {
     rows: Vec<Row>,
 }
