@@ -34,7 +34,7 @@ macro_rules! services {
 }
 
 pub fn routes(context: &SharedContext) -> Routes {
-    services! {
+    let routes = services! {
         context,
         compute::instance: instance_service_server::InstanceServiceServer,
         compute::vm: vm_service_server::VmServiceServer,
@@ -81,5 +81,13 @@ pub fn routes(context: &SharedContext) -> Routes {
         cluster::problem: problem_service_server::ProblemServiceServer,
         cluster::maintenance: maintenance_service_server::MaintenanceServiceServer,
         cluster::backup_schedule: cluster_backup_service_server::ClusterBackupServiceServer,
-    }
+    };
+    let join = v1::join_service_server::JoinServiceServer::new(cluster::join::Service {
+        context: Arc::clone(context),
+    });
+    routes
+        .add_service(watch::Service {
+            context: Arc::clone(context),
+        })
+        .add_service(join.max_decoding_message_size(cluster::join::MESSAGE_BYTES_MAX))
 }

@@ -274,6 +274,8 @@ impl ClusterFixture {
     pub fn balancer(&mut self, app: &str, elastic: Option<AddressId>) -> LoadBalancerId {
         let id = LoadBalancerId(self.draw());
         self.done(Command::CreateLoadBalancer(CreateLoadBalancer {
+            subnet: None,
+            allocates_address: false,
             options: Default::default(),
             project: PROJECT,
             id,

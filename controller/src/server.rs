@@ -3,6 +3,7 @@
 
 mod authorize;
 mod collector;
+mod connect;
 mod console;
 mod ec2;
 pub mod listener;
@@ -18,7 +19,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nube_proto::agent::v1::agent_service_server::AgentServiceServer;
 use nube_proto::peer::v1::peer_service_server::PeerServiceServer;
-use nube_proto::v1::join_service_server::JoinServiceServer;
 use nube_types::Shares;
 use nube_types::limits::{MESSAGE_BYTES_MAX, WATCHERS_MAX};
 use tokio::net::TcpListener;
@@ -386,7 +386,6 @@ fn serve(
 }
 
 fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::Result<Serving> {
-    use api::cluster::join;
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(async move {
         let serving = tonic_health::ServingStatus::Serving;
@@ -409,15 +408,6 @@ fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::R
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
-        .add_service(api::watch::Service {
-            context: Arc::clone(&context),
-        })
-        .add_service(
-            JoinServiceServer::new(join::Service {
-                context: Arc::clone(&context),
-            })
-            .max_decoding_message_size(join::MESSAGE_BYTES_MAX),
-        )
         .add_service(
             AgentServiceServer::new(agents::service::Service::new(Arc::clone(&context)))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),

@@ -57,7 +57,8 @@ def actions() -> Iterator[str]:
     ):
         if service:
             prefix = "" if service == "ec2" else f"{service}:"
-        else:
+        # It never succeeds, so it has no baseline.
+        elif name != "DetachNetworkInterface":
             yield prefix + name
 
 

@@ -1,7 +1,7 @@
 """The baselines of instances, templates, images, keys, disks, SSM and Auto Scaling."""
 
 from model_rules import Baseline, attribute, creation, deletion, listing
-from model_world import FLEET, FLEET_TAG, POLICY, RUN
+from model_world import BALANCED, CONFIGURATION, FLEET, FLEET_TAG, POLICY, RUN
 
 ONE, SEVERAL = "InstanceId=@instance", "InstanceIds=@instance"
 DISK, PORT = "BlockDeviceMappings", "NetworkInterfaces"
@@ -36,7 +36,7 @@ FLEET_FORMS = [
     *FROM_TEMPLATE,
     "-AvailabilityZones VPCZoneIdentifier=@subnet",
     "-AvailabilityZones AvailabilityZoneIds=@zone",
-    "-LaunchTemplate LaunchConfigurationName=old",
+    "-LaunchTemplate LaunchConfigurationName=@configuration",
     f"-LaunchTemplate MixedInstancesPolicy.LaunchTemplate.LaunchTemplateSpecification.{TEMPLATE}",
 ]
 HAS_USER_DATA = "UserData == 'SXlFdlltbHVMM05v'"
@@ -333,6 +333,38 @@ BASELINES = {
     "autoscaling:CreateOrUpdateTags": Baseline(FLEET_TAG, "fleet"),
     "autoscaling:DeleteTags": Baseline(
         f"{FLEET_TAG} @fleet_tag", "fleet", then="Tags == `[]`", removes=True
+    ),
+    "autoscaling:AttachLoadBalancerTargetGroups": Baseline(BALANCED, "fleet"),
+    "autoscaling:DetachLoadBalancerTargetGroups": Baseline(
+        f"{BALANCED} @balanced", "fleet", then="TargetGroupARNs == `[]`", removes=True
+    ),
+    "autoscaling:DescribeLoadBalancerTargetGroups": Baseline(
+        "AutoScalingGroupName=@fleet @balanced",
+        shows={
+            "AutoScalingGroupName": "LoadBalancerTargetGroups[0].LoadBalancerTargetGroupARN == '@targets'"
+        },
+    ),
+    "autoscaling:StartInstanceRefresh": creation(
+        "AutoScalingGroupName=@fleet", "refresh"
+    ),
+    "autoscaling:DescribeInstanceRefreshes": Baseline(
+        "AutoScalingGroupName=@fleet @refresh",
+        forms=["InstanceRefreshIds=@refresh"],
+        moved="=InstanceRefreshes InstanceRefreshIds=InstanceRefreshes.InstanceRefreshId",
+    ),
+    "autoscaling:CreateLaunchConfiguration": creation(
+        CONFIGURATION,
+        "configuration",
+        "",
+        *LAUNCH_FORMS[:2],
+        "KeyName=@key_name @key",
+        "SecurityGroups=@group",
+    ),
+    "autoscaling:DescribeLaunchConfigurations": listing(
+        "LaunchConfigurations", "LaunchConfigurationNames=@configuration"
+    ),
+    "autoscaling:DeleteLaunchConfiguration": deletion(
+        "LaunchConfigurationName=@configuration", "configuration"
     ),
     "autoscaling:PutScalingPolicy": creation(POLICY, "policy"),
     "autoscaling:DescribePolicies": listing(

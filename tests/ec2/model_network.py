@@ -252,6 +252,15 @@ BASELINES = {
     "DescribeNetworkInterfaces": listing(
         "NetworkInterfaces", "NetworkInterfaceIds=@port", needs="@association"
     ),
+    "CreateNetworkInterface": creation(
+        "SubnetId=@subnet",
+        "prepared",
+        "network-interface",
+        "PrivateIpAddress=10.9.1.10",
+        "PrivateIpAddresses.PrivateIpAddress=10.9.1.10",
+        moved="Groups=Groups.GroupId TagSpecifications.Tags=TagSet",
+    ),
+    "DeleteNetworkInterface": deletion("NetworkInterfaceId=@prepared", "prepared"),
     "ModifyNetworkInterfaceAttribute": Baseline(
         "NetworkInterfaceId=@port", "port", moved="Groups=Groups.GroupId", repeats=True
     ),

@@ -73,6 +73,8 @@ STATELESS = {
     "EC2 ignores them for all protocols": """PortRange.From PortRange.To IcmpTypeCode.Type
         IcmpTypeCode.Code""",
     "a tag is deleted by its key": "DeleteTags.Tags.PropagateAtLaunch",
+    "a refresh keeps every member until its successor is healthy": """Preferences.MinHealthyPercentage
+        Preferences.MaxHealthyPercentage""",
     "EC2 ignores it for target tracking": "PutScalingPolicy.Cooldown",
 }
 
@@ -128,6 +130,8 @@ SAMPLES = {
     "IcmpTypeCode.Code": "-1 1",
     "Protocol": "50",
     "HealthCheckType": "EC2 ELB",
+    "TargetGroupARNs": "@targets",
+    "RunInstances.NetworkInterfaces.NetworkInterfaceId": "@prepared",
     "HealthCheckGracePeriod": "120 0 10000",
     "DefaultCooldown": "120 0",
     "Cooldown": "120 0",

@@ -35,6 +35,10 @@ POLICY = """AutoScalingGroupName=@fleet PolicyName=load PolicyType=TargetTrackin
     TargetTrackingConfiguration.TargetValue=40
     TargetTrackingConfiguration.PredefinedMetricSpecification.PredefinedMetricType=ASGAverageCPUUtilization"""
 FLEET_TAG = f"{TAG} Tags.ResourceId=@fleet Tags.ResourceType=auto-scaling-group Tags.PropagateAtLaunch=true"
+CONFIGURATION = (
+    "LaunchConfigurationName=@configuration_name ImageId=@image InstanceType=t3.micro"
+)
+BALANCED = "AutoScalingGroupName=@fleet TargetGroupARNs=@targets"
 INSTANCE = "Reservations[0].Instances[0]"
 
 
@@ -176,6 +180,23 @@ RESOURCES = {
         "autoscaling:DescribeScalingActivities AutoScalingGroupName=@fleet @bad_version",
         "Activities[0].ActivityId",
     ),
+    "configuration": (
+        f"autoscaling:CreateLaunchConfiguration {CONFIGURATION}",
+        "'@configuration_name'",
+    ),
+    "targets": (
+        "elbv2:CreateTargetGroup Name=@targets_name Protocol=TCP Port=80 VpcId=@default_vpc",
+        "TargetGroups[0].TargetGroupArn",
+    ),
+    "balanced": (f"autoscaling:AttachLoadBalancerTargetGroups {BALANCED}", ""),
+    "refresh": (
+        "autoscaling:StartInstanceRefresh AutoScalingGroupName=@fleet",
+        "InstanceRefreshId",
+    ),
+    "prepared": (
+        "CreateNetworkInterface SubnetId=@subnet",
+        "NetworkInterface.NetworkInterfaceId",
+    ),
     "fleet_tag": (f"autoscaling:CreateOrUpdateTags {FLEET_TAG}", ""),
     "policy": (f"autoscaling:PutScalingPolicy {POLICY}", "PolicyARN"),
 }
@@ -240,6 +261,15 @@ VIEWS = {
     "new_snapshot": {"DescribeSnapshots SnapshotIds=@snapshot": "Snapshots[0]"},
     "fleet": {
         "autoscaling:DescribeAutoScalingGroups AutoScalingGroupNames=@fleet": "AutoScalingGroups[0]"
+    },
+    "configuration": {
+        "autoscaling:DescribeLaunchConfigurations LaunchConfigurationNames=@configuration": "LaunchConfigurations[0]"
+    },
+    "refresh": {
+        "autoscaling:DescribeInstanceRefreshes AutoScalingGroupName=@fleet": "InstanceRefreshes[0]"
+    },
+    "prepared": {
+        "DescribeNetworkInterfaces NetworkInterfaceIds=@prepared": "NetworkInterfaces[0]"
     },
     "policy": {
         "autoscaling:DescribePolicies AutoScalingGroupName=@fleet": "ScalingPolicies[0]"

@@ -320,7 +320,7 @@ class Protocol(Case):
         ec2, before = self.ec2, self.tenant.changes()
         disk = {"DeviceName": "/dev/sdf", "Ebs": {"VolumeSize": 1, "Encrypted": True}}
         cases: list[tuple[Any, dict[str, Any]]] = [
-            (ec2.create_network_interface, {"SubnetId": "subnet-0123456789abcdef"}),
+            (ec2.attach_network_interface, {"DeviceIndex": 1}),
             (ec2.request_spot_instances, {}),
             (
                 ec2.create_vpc,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +19,10 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::guests::{Asked, Present};
+use super::spec::HealthSpec;
 use super::spec::NetworkSpec;
 use crate::host::namespace::Namespace;
 
-/// Connect timeout of one check.
-const DEADLINE: Duration = Duration::from_secs(5);
 /// The longest reason that the leader accepts.
 const REASON_BYTES_MAX: usize = 100;
 
@@ -35,11 +35,7 @@ pub struct Check {
     pub epoch: PlacementEpoch,
     pub source: Ipv4Addr,
     pub target: SocketAddrV4,
-    /// The path to request. If it is empty, a connection is enough.
-    pub path: String,
-    pub interval_ms: u32,
-    /// Consecutive equal results that change the verdict.
-    pub threshold: u8,
+    pub settings: HealthSpec,
     pub guest: Arc<Asked>,
 }
 
@@ -163,7 +159,11 @@ impl Health {
     pub fn take(&mut self, (key, check, answer): Answer) -> bool {
         match self.targets.get_mut(&key) {
             Some(target) if target.check == check => {
-                target.verdict.take(answer, target.check.threshold)
+                let threshold = match answer {
+                    Ok(()) => check.settings.healthy_threshold,
+                    Err(_) => check.settings.unhealthy_threshold,
+                };
+                target.verdict.take(answer, threshold)
             }
             _ => false,
         }
@@ -208,15 +208,13 @@ pub fn checks(
                 namespace: namespace.clone(),
                 epoch: port.epoch,
                 // Requests from a service's address do not keep a guest awake.
-                source: if balancer.health_path.is_empty() {
+                source: if balancer.health.path.is_empty() {
                     subnet.gateway
                 } else {
                     RESOLVER
                 },
-                path: balancer.health_path.clone(),
-                target: SocketAddrV4::new(port.address, balancer.health_port),
-                interval_ms: balancer.health_interval_ms,
-                threshold: balancer.health_threshold,
+                target: SocketAddrV4::new(port.address, balancer.health.port),
+                settings: balancer.health.clone(),
                 guest: Arc::clone(&guest.asked),
             };
             checks.insert((*id, *instance), (check, *takes_new));
@@ -227,7 +225,6 @@ pub fn checks(
 
 /// Checks a target at its interval and sends each result, until the receiver is gone.
 async fn probe_repeatedly(key: Key, check: Check, answers: mpsc::Sender<Answer>) {
-    let interval = Duration::from_millis(check.interval_ms.into());
     let mut last_result = Ok(());
     loop {
         // A sleeping target keeps its result. Checks would fill a frozen container's backlog.
@@ -240,7 +237,7 @@ async fn probe_repeatedly(key: Key, check: Check, answers: mpsc::Sender<Answer>)
                 connect(&check).await
             }
         };
-        let answer = match tokio::time::timeout(DEADLINE, probe).await {
+        let answer = match tokio::time::timeout(check.settings.timeout, probe).await {
             _ if has_slept() => last_result,
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("no answer".to_owned()),
@@ -249,7 +246,7 @@ async fn probe_repeatedly(key: Key, check: Check, answers: mpsc::Sender<Answer>)
         if answers.send((key, check.clone(), answer)).await.is_err() {
             return;
         }
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(check.settings.interval).await;
     }
 }
 
@@ -269,17 +266,18 @@ async fn connect(check: &Check) -> io::Result<()> {
     let socket = TcpSocket::from_std_stream(check.namespace.run(make).await?.into());
     socket.bind(SocketAddr::V4(SocketAddrV4::new(check.source, 0)))?;
     let stream = socket.connect(SocketAddr::V4(check.target)).await?;
-    match check.path.as_str() {
+    match check.settings.path.as_str() {
         "" => Ok(()),
-        path => request(stream, check.target, path).await,
+        path => request(stream, check.target, path, &check.settings.statuses).await,
     }
 }
 
-/// Succeeds if the answer to a GET has a status from 200 to 399.
+/// Succeeds if the answer to a GET has one of these statuses.
 async fn request(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     target: SocketAddrV4,
     path: &str,
+    statuses: &[RangeInclusive<u32>],
 ) -> io::Result<()> {
     /// The rest of a longer answer is not read, and its connection is reset.
     const ANSWER_BYTES_MAX: u64 = 64 << 10;
@@ -296,7 +294,7 @@ async fn request(
     let start = str::from_utf8(&start).map_err(|_| not_http())?;
     let status = start
         .strip_prefix("HTTP/1.")
-        .and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
+        .and_then(|rest| rest.get(2..)?.parse::<u32>().ok());
     // Reading on spares the server an error in its log. The status stands whatever follows it.
     let mut rest = stream.take(ANSWER_BYTES_MAX);
     let _unfinished = tokio::time::timeout(
@@ -305,7 +303,7 @@ async fn request(
     )
     .await;
     match status.ok_or_else(not_http)? {
-        200..400 => Ok(()),
+        status if statuses.iter().any(|range| range.contains(&status)) => Ok(()),
         status => Err(io::Error::other(format!("HTTP status {status}"))),
     }
 }
@@ -364,7 +362,13 @@ mod test {
             let (client, mut server) = tokio::io::duplex(1024);
             server.write_all(answer.as_bytes()).await?;
             server.shutdown().await?;
-            let result = request(client, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 80), "/up").await;
+            let result = request(
+                client,
+                SocketAddrV4::new(Ipv4Addr::LOCALHOST, 80),
+                "/up",
+                &[200..=204, 300..=399],
+            )
+            .await;
             assert_eq!(
                 result.map_err(|error| error.to_string()),
                 verdict.map_err(str::to_owned)

@@ -9,12 +9,14 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use nube_types::SecurityGroupId;
 use nube_types::limits::CLIENT_RANGES_PER_NAME_MAX;
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 
 use super::firewall::UPLINK_PREFIX;
+use super::rules::groups::rules_for_port;
 use super::spec::outside::Proxied;
-use super::spec::{ElasticTarget, NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec};
+use super::spec::{ElasticTarget, NetworkPortSpec, NetworkSpec, Peer, Protocol};
 
 /// This range is reserved, and no router forwards it.
 pub const ALIASES: Ipv4Prefix = Ipv4Prefix::fixed([240, 0, 0, 0], 4);
@@ -47,6 +49,8 @@ pub struct Target<'a> {
     pub guest: &'a NetworkPortSpec,
     pub port: u16,
     takes_requests: bool,
+    /// The groups that decide on its clients, and the port that they must allow.
+    guard: (&'a [SecurityGroupId], u16),
 }
 
 /// Returns the aliases of the network whose uplink has this address, at either end.
@@ -64,8 +68,10 @@ pub fn alias_range(uplink: Ipv4Addr) -> Ipv4Prefix {
 
 fn targets_of<'a>(spec: &'a NetworkSpec, proxied: &Proxied) -> Vec<Target<'a>> {
     let target = |instance, port, is_in_service: bool| {
+        let guest = spec.ports.get(instance)?;
         Some(Target {
-            guest: spec.ports.get(instance)?,
+            guest,
+            guard: (&guest.groups, port),
             port,
             takes_requests: is_in_service && !proxied.is_down,
         })
@@ -83,7 +89,11 @@ fn targets_of<'a>(spec: &'a NetworkSpec, proxied: &Proxied) -> Vec<Target<'a>> {
             let members = balancer.targets.iter();
             members
                 .filter_map(|(instance, takes_new)| {
-                    target(instance, listener?.target_port, *takes_new)
+                    let mut target = target(instance, listener?.target_port, *takes_new)?;
+                    if !balancer.security_groups.is_empty() {
+                        target.guard = (&balancer.security_groups, proxied.port);
+                    }
+                    Some(target)
                 })
                 .collect()
         }
@@ -117,26 +127,11 @@ pub fn aliases(spec: &NetworkSpec) -> BTreeMap<Ipv4Addr, u16> {
     guests.into_iter().map(number).collect()
 }
 
-/// Returns the ranges from which a guest's security groups allow TCP to this port.
-fn allowed_ranges(spec: &NetworkSpec, guest: &NetworkPortSpec, port: u16) -> Vec<IpPrefix> {
-    let covers_port = |rule: &&RuleSpec| {
-        rule.ingress
-            && matches!(
-                rule.protocol,
-                Protocol::Any | Protocol::Tcp | Protocol::Number(6)
-            )
-            && rule
-                .ports
-                .is_none_or(|(first, last)| (first..=last).contains(&port))
-    };
-    let rules = guest
-        .groups
-        .iter()
-        .filter_map(|group| spec.groups.get(group))
-        .flatten();
-    let ranges = rules
-        .filter(covers_port)
-        .filter_map(|rule| match rule.peer {
+/// Returns the ranges from which security groups allow TCP to a target.
+fn allowed_ranges(spec: &NetworkSpec, target: &Target<'_>) -> Vec<IpPrefix> {
+    let (groups, port) = target.guard;
+    let ranges =
+        rules_for_port(spec, groups, Protocol::Tcp, port).filter_map(|rule| match rule.peer {
             Peer::Range(range) => Some(range),
             Peer::Group(_) => None,
         });
@@ -177,7 +172,7 @@ fn sites(spec: &NetworkSpec, uplink: Ipv4Addr) -> impl Iterator<Item = (String, 
             Backend {
                 alias: SocketAddrV4::new(alias, target.port),
                 takes_requests: target.takes_requests,
-                allowed: budget.limit(allowed_ranges(spec, guest, target.port)),
+                allowed: budget.limit(allowed_ranges(spec, &target)),
                 waking: (!guest.wake_sources.is_empty())
                     .then(|| budget.limit(guest.wake_sources.clone())),
             }

@@ -4,6 +4,8 @@
 mod balancer;
 pub mod outside;
 
+pub use self::balancer::HealthSpec;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -189,13 +191,9 @@ pub struct LoadBalancerSpec {
     pub listeners: Vec<ListenerSpec>,
     /// Instances of the network; false for those that are draining and get no new connections.
     pub targets: BTreeMap<InstanceId, bool>,
-    /// TCP port that must accept.
-    pub health_port: u16,
-    pub health_interval_ms: u32,
-    /// Consecutive equal results after which a target becomes healthy or unhealthy.
-    pub health_threshold: u8,
-    /// If it is not empty, the check is an HTTP request for this path.
-    pub health_path: String,
+    pub health: HealthSpec,
+    /// If there are any, their ingress rules apply to the clients.
+    pub security_groups: Vec<SecurityGroupId>,
     pub keeps_client_address: bool,
     /// This is set as well if the client's address is kept.
     pub applies_security_groups: bool,
@@ -222,7 +220,7 @@ pub fn network(
     let load_balancers = wire
         .load_balancers
         .iter()
-        .map(|balancer| balancer::check(balancer, &ports))
+        .map(|balancer| balancer::check(balancer, &ports, &groups))
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let mut public = base.map(|base| base.elastic.clone()).unwrap_or_default();
     public.retain(|_, elastic| match elastic.target {

@@ -1,9 +1,10 @@
-//! The list of actions, with how each differs from EC2's. Auto Scaling has a list of its own.
+//! The list of actions, with how each differs from EC2's. Auto Scaling and ELB have their own.
 
 mod acl;
 mod address;
 mod attribute;
 mod catalog;
+pub mod elb;
 mod gateway;
 mod group;
 mod image;
@@ -15,11 +16,14 @@ mod nat;
 mod option;
 mod parameter;
 mod prefix_list;
+mod prepared_interface;
+mod reservation;
 mod route_table;
 mod rule;
 mod scaling;
 mod scaling_policy;
 mod snapshot;
+mod stored;
 mod subnet;
 mod tag;
 mod template;
@@ -76,7 +80,7 @@ pub(crate) use actions;
 actions! {
     "ec2":
     RunInstances launch::run "One interface, and up to four further disks. The root disk is \
-        `/dev/xvda` or `/dev/sda1`, at least as large as the type's, and always deleted with the \
+        `/dev/xvda` or `/dev/sda1`, of any size that holds the image, and always deleted with the \
         instance. Tokens are required unless `HttpTokens` is `optional`. `Monitoring`, \
         `EbsOptimized` and CPU credits read back, and have no effect.";
     DescribeInstances instance::describe_all [INSTANCES] "A failed instance is `stopped`. The public DNS \
@@ -115,8 +119,8 @@ actions! {
     DescribeAvailabilityZones catalog::zones [ZONES] "The hosts' zones or their aliases. The id is \
         the zone's own name.";
     DescribeAccountAttributes catalog::account [ACCOUNT] "`supported-platforms` and `default-vpc`.";
-    DescribeImages image::describe_all [IMAGES] "The project's own, shared and public images. They have no \
-        snapshots.";
+    DescribeImages image::describe_all [IMAGES] "The project's own, shared and public images, and \
+        for a lookup by id, name or owner also the operator's aliases. They have no snapshots.";
     CreateImage image::create "Returns when the image is available, so raise the client's read \
         timeout for a large disk. Copies only the root disk, and never reboots.";
     DeregisterImage image::deregister "Refused while instances use the image.";
@@ -149,7 +153,8 @@ actions! {
     DescribeRouteTables route_table::describe_all [ROUTE_TABLES];
     DeleteRouteTable route_table::delete;
     CreateRoute route_table::create_route "Only `0.0.0.0/0` to a NAT gateway or an internet \
-        gateway. With the latter, instances without a public address also reach the internet.";
+        gateway. With the latter, instances without a public address also reach the internet. A \
+        route for `::/0` to an internet gateway reads back, but IPv6 follows the route for IPv4.";
     ReplaceRoute route_table::replace_route;
     DeleteRoute route_table::delete_route;
     AssociateRouteTable route_table::associate "Only with subnets.";
@@ -183,7 +188,11 @@ actions! {
     ModifySecurityGroupRules rule::modify;
     UpdateSecurityGroupRuleDescriptionsIngress rule::update_descriptions;
     UpdateSecurityGroupRuleDescriptionsEgress rule::update_descriptions;
-    DescribeNetworkInterfaces interface::describe_all [INTERFACES] "The primary interface of each instance.";
+    CreateNetworkInterface prepared_interface::create "Only to launch an instance with, as its one \
+        interface. Its address is not reserved before that launch.";
+    DescribeNetworkInterfaces interface::describe_all [INTERFACES];
+    DetachNetworkInterface prepared_interface::detach "Always refused: an instance keeps its one interface.";
+    DeleteNetworkInterface prepared_interface::delete;
     ModifyNetworkInterfaceAttribute interface::modify "Only the groups.";
     AllocateAddress address::allocate;
     DescribeAddresses address::describe_all [ADDRESSES];
@@ -214,7 +223,7 @@ actions! {
 
 /// Returns the actions of every service, in the manual's order.
 pub fn all() -> impl Iterator<Item = &'static Action> {
-    ACTIONS.iter().chain(scaling::ACTIONS)
+    ACTIONS.iter().chain(scaling::ACTIONS).chain(elb::ACTIONS)
 }
 
 /// Performs the call's action, and words a failure as `service` does.
@@ -226,9 +235,13 @@ pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
     if fault.is_from_api() && fault.status() == 400 {
         fault.message = crate::wording::with_ids(call, &fault.message).await;
     }
-    // Auto Scaling has one code for all invalid and missing parameters.
-    let is_bad_parameter = fault.code.starts_with("Invalid") || fault.code.starts_with("Missing");
-    if service == "autoscaling" && is_bad_parameter {
+    // Auto Scaling and ELB have one code for invalid and missing parameters.
+    let is_bad_parameter = match service {
+        "autoscaling" => fault.code.starts_with("Invalid") || fault.code.starts_with("Missing"),
+        elb::SERVICE => fault.code.contains("Parameter") || fault.code.contains('.'),
+        _ => false,
+    };
+    if is_bad_parameter {
         fault.code = "ValidationError";
     }
     Err(fault)

@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use uuid::Uuid;
 
 use crate::fault::Fault;
-use crate::xml::Xml;
+use crate::xml::{EMPTY, Xml};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -29,6 +29,9 @@ impl Protocol {
             "s3" => Self::S3,
             "sts" => Self::Query("https://sts.amazonaws.com/doc/2011-06-15/"),
             "autoscaling" => Self::Query("http://autoscaling.amazonaws.com/doc/2011-01-01/"),
+            "elasticloadbalancing" => {
+                Self::Query("http://elasticloadbalancing.amazonaws.com/doc/2015-12-01/")
+            }
             "route53" | "cloudfront" => Self::Query(""),
             _ if service != "ssm" && is_form => Self::Query(""),
             _ => Self::Json,
@@ -58,6 +61,8 @@ impl Envelope {
         match self.protocol {
             Protocol::Json => result.text().to_owned(),
             Protocol::Query(namespace) => {
+                // botocore needs the element even for some results that have no members.
+                let result = if result == Xml::Absent { EMPTY } else { result };
                 let parts = [
                     (format!("{}Result", self.action), result),
                     ("ResponseMetadata".to_owned(), xml! { RequestId: id }),

@@ -7,7 +7,7 @@ use crate::id;
 
 pub type Result<T> = std::result::Result<T, Fault>;
 
-const QUOTED_CHARS_MAX: usize = 80;
+const QUOTED_CHARS_MAX: usize = 128;
 
 #[derive(Debug)]
 pub struct Fault {
@@ -17,9 +17,12 @@ pub struct Fault {
     cause: String,
 }
 
-/// Shortens a client's text for use in a message.
+/// Shortens a client's text for use in a message, and marks a cut.
 pub fn shortened(text: &str) -> String {
-    text.chars().take(QUOTED_CHARS_MAX).collect()
+    let mut letters = text.chars();
+    let mut quoted: String = letters.by_ref().take(QUOTED_CHARS_MAX).collect();
+    quoted.extend(letters.next().map(|_| '…'));
+    quoted
 }
 
 impl Fault {

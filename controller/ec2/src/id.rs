@@ -74,23 +74,35 @@ impl Kind {
         [self.prefix, digits(id)].concat()
     }
 
-    /// Returns the API's id. It is never a name, so that an id cannot select a resource by name.
-    pub fn parse(&self, id: &str) -> Result<String> {
+    /// Refuses what is no id of this kind, in Nube or at AWS.
+    pub fn check_form(&self, id: &str) -> Result<()> {
         let is_hex = |digits: &&str| {
             digits
                 .bytes()
                 .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
         };
-        match id.strip_prefix(self.prefix).filter(is_hex) {
-            Some(digits) if digits.len() == ID_DIGITS => Ok([self.native_prefix, digits].concat()),
-            // Ids of AWS's own lengths are well-formed, but never exist here.
-            Some(digits) if AWS_ID_DIGITS.contains(&digits.len()) => Err(self.absent(id)),
+        match id.strip_prefix(self.prefix).filter(is_hex).map(str::len) {
+            Some(count) if count == ID_DIGITS || AWS_ID_DIGITS.contains(&count) => Ok(()),
             _ => {
                 let id = shortened(id);
                 let prefix = self.prefix;
                 let message = format!("Invalid id: \"{id}\" (expecting \"{prefix}...\")");
                 Err(Fault::new(self.malformed, message))
             }
+        }
+    }
+
+    /// Returns whether this is a well-formed id of one of AWS's own lengths.
+    pub fn is_of_aws(&self, id: &str) -> bool {
+        self.check_form(id).is_ok() && digits(id).len() != ID_DIGITS
+    }
+
+    /// Returns the API's id. It is never a name, so that an id cannot select a resource by name.
+    pub fn parse(&self, id: &str) -> Result<String> {
+        self.check_form(id)?;
+        match self.is_of_aws(id) {
+            true => Err(self.absent(id)),
+            false => Ok([self.native_prefix, digits(id)].concat()),
         }
     }
 
@@ -106,7 +118,12 @@ impl Kind {
     }
 
     pub fn absent(&self, id: &str) -> Fault {
-        let message = format!("The {} '{}' does not exist", self.name, shortened(id));
+        let mut message = format!("The {} '{}' does not exist", self.name, shortened(id));
+        if *self == IMAGE && self.is_of_aws(id) {
+            message += &format!(
+                "; it is an id of AWS, for which the operator can run `cloudctl aws alias image {id} IMAGE`"
+            );
+        }
         Fault::new(self.absent, message)
     }
 }

@@ -30,7 +30,7 @@ pub struct NameSelector {
 pub struct Listing {
     /// The element of the response.
     pub set: &'static str,
-    /// The field that is unique, by which items are ordered.
+    /// The field that is unique. Items are ordered by `_order`, if they have it, and then by this.
     pub key: &'static str,
     /// The parameter that lists ids, and the kind of these ids.
     pub ids: Option<(&'static str, &'static Kind)>,
@@ -170,6 +170,13 @@ fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
     false
 }
 
+/// Returns whether a pattern of the operator matches a client's text, within the limit of steps.
+pub fn is_match(pattern: &str, text: &str) -> bool {
+    /// Enough for a few wildcards in the longest name. There may be hundreds of patterns.
+    const STEPS: u64 = 2_000;
+    matches(&parse_pattern(pattern), text, &mut { STEPS })
+}
+
 /// What a filter tests.
 enum Subject<'a> {
     Path(Vec<String>),
@@ -189,7 +196,7 @@ pub struct Query<'a> {
     names: Vec<&'a str>,
     filters: Vec<Filter<'a>>,
     size: Option<usize>,
-    /// The key of the previous page's last item.
+    /// The position of the previous page's last item.
     after: Option<String>,
 }
 
@@ -240,8 +247,8 @@ impl<'a> Query<'a> {
     pub fn parse(listing: &'a Listing, params: &Params<'a>) -> Result<Self> {
         let mut ids = Vec::new();
         if let Some((name, kind)) = listing.ids {
-            params.ids(name, kind)?;
             ids = params.list(name);
+            ids.iter().try_for_each(|id| kind.check_form(id))?;
         }
         let size = params.number("MaxResults")?;
         if size.is_some_and(|size| !(listing.page_min..=PAGE_ITEMS_MAX).contains(&size)) {
@@ -251,7 +258,7 @@ impl<'a> Query<'a> {
             let text = "A list of ids cannot be used with the parameter MaxResults";
             return Err(Fault::combination(text));
         }
-        // A token is the list's name and the last key of the previous page, in base64.
+        // A token is the list's name and the last position of the previous page, in base64.
         let after = params.text("NextToken").map(|token| {
             let text = URL_SAFE_NO_PAD
                 .decode(token)
@@ -320,24 +327,25 @@ impl<'a> Query<'a> {
     pub fn answer(&self, mut items: Vec<Xml>) -> Result<Xml> {
         self.select(&mut items)?;
         let Listing { set, key, .. } = *self.listing;
+        let position = |item: &Xml| [item.get("_order").text(), item.get(key).text()].concat();
         let mut steps = STEPS_MAX;
         let after = self.after.as_deref();
         items.retain(|item| {
             let is_omitted = item.get("_omit").text() == "true";
-            let is_on_earlier_page = after.is_some_and(|last_key| item.get(key).text() <= last_key);
+            let is_on_earlier_page = after.is_some_and(|last| position(item).as_str() <= last);
             !is_omitted && !is_on_earlier_page && self.passes(item, &mut steps)
         });
         if steps == 0 {
             let text = "The filters need too many comparisons; use fewer values and wildcards";
             return Err(Fault::new("FilterLimitExceeded", text));
         }
-        items.sort_by(|a, b| a.get(key).text().cmp(b.get(key).text()));
+        items.sort_by_cached_key(position);
         let mut token = None;
         if let Some(size) = self.size.filter(|size| items.len() > *size) {
             items.truncate(size);
             token = items
                 .last()
-                .map(|item| URL_SAFE_NO_PAD.encode([set, item.get(key).text()].concat()));
+                .map(|item| URL_SAFE_NO_PAD.encode([set, &position(item)].concat()));
         }
         let page = Xml::List((self.listing.arrange)(items));
         Ok(Xml::Fields(vec![(set, page), ("nextToken", token.into())]))

@@ -115,6 +115,26 @@ fn refused(refusal: &Refused) -> Fault {
     }
 }
 
+/// The advice must not send the request to AWS, which would get it with a key of this cluster.
+fn unknown_service(service: &str) -> Fault {
+    Fault::unsupported(match service {
+        "iam" => {
+            "Nube has no IAM; remove the roles, policies and instance profiles. A program that \
+                  calls Nube needs a key from `cloudctl access-key create`"
+                .to_owned()
+        }
+        "kms" => {
+            "Nube has no KMS, and encrypts no volumes; remove the keys, and encrypt in the guest"
+                .to_owned()
+        }
+        _ => format!(
+            "Nube has no service {}; remove its resources, or give them a provider of their own, \
+             with AWS's endpoint and the credentials of an AWS account",
+            shortened(service)
+        ),
+    })
+}
+
 /// Authenticates the request and runs its action. It fills in `envelope` as it learns more.
 async fn answer(
     keys: &dyn Keys,
@@ -129,10 +149,7 @@ async fn answer(
     let signature = Signature::read(request, jiff::Timestamp::now())?;
     envelope.protocol = Protocol::for_request(signature.service, request);
     if !actions::all().any(|action| action.service == signature.service) {
-        let service = shortened(signature.service);
-        return Err(Fault::unsupported(format!(
-            "Nube has no service {service}; `cloudctl aws env --per-service` redirects only those that it has"
-        )));
+        return Err(unknown_service(signature.service));
     }
     let key = signature
         .key
@@ -153,8 +170,12 @@ async fn answer(
     let params = form.root();
     let action = params.text("Action");
     let action = action.ok_or_else(|| Fault::new("MissingAction", "The request has no Action"))?;
-    // The version is only marked as read. Every version gets the answers of 2016-11-15.
-    params.text("Version");
+    // Every version gets the same answers, but classic load balancers are another API.
+    if params.text("Version") == Some("2012-06-01") && signature.service == actions::elb::SERVICE {
+        return Err(Fault::unsupported(
+            "Nube has no classic load balancers; use an application or a network load balancer",
+        ));
+    }
     envelope.action = shortened(action);
     let token = params.text("ClientToken");
     if token.is_some_and(|token| token.len() > CLIENT_TOKEN_BYTES_MAX || !token.is_ascii()) {

@@ -10,8 +10,22 @@ use crate::xml::{Xml, list};
 /// The label that holds the name by which the client chose the resource's zone.
 pub const GIVEN: &str = "aws:zone";
 
+/// An alias of one letter follows the name of the region, as in `us-east-1a`.
+pub fn is_letter(name: &str) -> bool {
+    name.len() == 1
+}
+
+fn full_name(region: &str, name: &str) -> String {
+    if is_letter(name) {
+        format!("{region}{name}")
+    } else {
+        name.to_owned()
+    }
+}
+
 #[derive(Default)]
 pub struct Zones {
+    region: String,
     /// The zones' names in the API.
     native_names: Vec<String>,
     /// Pairs of an alias and the zone that it stands for.
@@ -25,17 +39,10 @@ impl Zones {
             call.read(v1::ListInstanceTypesRequest::default()),
             call.read(v1::GetAwsSettingsRequest {})
         )?;
-        // An alias of one letter follows the name of the region, as in `us-east-1a`.
-        let full_name = |alias: &String| {
-            if alias.len() == 1 {
-                format!("{}{alias}", call.region)
-            } else {
-                alias.clone()
-            }
-        };
+        let full_name = |alias: &String| full_name(call.region, alias);
         // A full name wins over its letter.
         let effective = settings.zones.iter().filter(|(alias, _)| {
-            alias.len() > 1 || !settings.zones.contains_key(&full_name(alias))
+            !is_letter(alias) || !settings.zones.contains_key(&full_name(alias))
         });
         let mut aliases =
             Vec::from_iter(effective.map(|(alias, zone)| (full_name(alias), zone.clone())));
@@ -43,10 +50,24 @@ impl Zones {
         aliases
             .retain(|(alias, zone)| offered.zones.contains(zone) && !offered.zones.contains(alias));
         Ok(Self {
+            region: call.region.to_owned(),
             native_names: offered.zones,
             aliases,
             settings,
         })
+    }
+
+    /// Tools connect to this name, so it is the address unless the operator publishes a domain.
+    pub fn public_name(&self, address: &str) -> String {
+        match self.settings.public_domain() {
+            domain if domain.is_empty() || address.is_empty() => address.to_owned(),
+            domain => format!("ec2-{}.{domain}", address.replace('.', "-")),
+        }
+    }
+
+    /// Completes a letter with the request's region. Any other name stays.
+    pub fn full_name(&self, name: &str) -> String {
+        full_name(&self.region, name)
     }
 
     /// Returns every alias and every native name, each with its zone.
@@ -95,7 +116,8 @@ impl Zones {
     /// Returns a resource's zone fields. A resource without a zone shows the first one.
     pub fn show(&self, labels: &Labels, zone: &str) -> Xml {
         // The zone is the one that the client named, or else the resource's, or else the first.
-        let given = labels.get(GIVEN);
+        let given = labels.get(GIVEN).map(|name| self.full_name(name));
+        let given = given.as_ref();
         let given_zone = self
             .all()
             .find(|(name, _)| Some(*name) == given)

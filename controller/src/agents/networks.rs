@@ -5,6 +5,7 @@ mod outside;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use nube_proto::agent::v1::StatusRange;
 use nube_proto::agent::v1::{
     DesiredListener, DesiredLoadBalancer, DesiredNetwork, DesiredNetworks, DesiredSecurityGroup,
     DesiredSecurityRule, DesiredSubnet, DesiredTarget, ElasticAddress, NetworkPart, NetworkPort,
@@ -69,6 +70,11 @@ fn host(state: &State, node: NodeId) -> Option<OverlayHost> {
     })
 }
 
+/// A host refuses a load balancer without listeners, which has nothing to forward anyway.
+fn listening_balancers(state: &State, network: NetworkId) -> impl Iterator<Item = &LoadBalancer> {
+    load_balancer::of_network(state, network).filter(|balancer| !balancer.listeners.is_empty())
+}
+
 /// Returns the part of a network that belongs to no port: its subnets, groups and load balancers.
 fn settings(state: &State, network: &Network) -> NetworkPart {
     let subnets = network::subnets(state, network.id);
@@ -81,7 +87,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
     let subnets: Vec<_> = subnets.collect();
     let is_partial = subnets.iter().any(|subnet| subnet.private);
     let is_open = !network.isolated && !external::is_revoked(state, network.id);
-    let balancers = || load_balancer::of_network(state, network.id);
+    let balancers = || listening_balancers(state, network.id);
     let settings = DesiredNetwork {
         network_id: network.id.to_string(),
         number: network.number,
@@ -159,10 +165,13 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
     }
 }
 
-/// The groups of the network's ports. Others that their rules refer to come without rules.
+/// The groups of the network's ports and load balancers. Others that their rules refer to come
+/// without rules.
 fn groups(state: &State, network: &Network) -> Vec<DesiredSecurityGroup> {
     let mut rules_by_group: BTreeMap<SecurityGroupId, Vec<DesiredSecurityRule>> = BTreeMap::new();
-    let carried = network::groups(state, network.id);
+    let of_balancers = listening_balancers(state, network.id)
+        .flat_map(|balancer| balancer.options.security_groups.iter().copied());
+    let carried = network::groups(state, network.id).chain(of_balancers);
     for group in carried.filter_map(|id| security_group::find(state, network.project, id)) {
         for rule in &group.rules {
             if let Peer::Group(named) = rule.peer {
@@ -228,10 +237,13 @@ fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {
         target_port: listener.target_port.into(),
     });
     let targets = load_balancer::targets(state, balancer);
-    let targets = targets.iter().map(|target| DesiredTarget {
-        instance_id: target.instance.to_string(),
-        takes_new: target.takes_new,
-    });
+    let targets = targets
+        .iter()
+        .filter(|target| !target.is_blocked)
+        .map(|target| DesiredTarget {
+            instance_id: target.instance.to_string(),
+            takes_new: target.takes_new,
+        });
     DesiredLoadBalancer {
         load_balancer_id: balancer.id.to_string(),
         address: Ipv4Addr::from_bits(balancer.address).to_string(),
@@ -243,6 +255,23 @@ fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {
         health_path: balancer.options.health_path.clone(),
         keeps_client_address: balancer.options.keeps_client_address,
         applies_security_groups: balancer.options.applies_security_groups,
+        security_group_ids: balancer
+            .options
+            .security_groups
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        health_statuses: balancer
+            .options
+            .health_statuses
+            .iter()
+            .map(|&(first, last)| StatusRange {
+                first: first.into(),
+                last: last.into(),
+            })
+            .collect(),
+        health_timeout_seconds: balancer.options.health_timeout_s.map_or(0, u32::from),
+        unhealthy_threshold: balancer.options.unhealthy_threshold.map_or(0, u32::from),
         edge: balancer
             .edge
             .and_then(|node| outside::edge(state, node))

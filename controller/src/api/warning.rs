@@ -10,6 +10,7 @@ use nube_present::resource::network::exposed_port;
 use nube_present::resource::network::published_name;
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
+use nube_state::network::load_balancer::Options;
 use nube_state::network::network;
 use nube_state::storage::image::UserDataSupport;
 use nube_state::storage::volume;
@@ -199,13 +200,15 @@ pub fn review_published_name(_: &v1::PublishNameRequest, applied: &Applied<'_>) 
     }
 }
 
-/// Warns if the targets' security groups apply, and drop a listener's traffic from the internet.
+/// Warns if security groups apply, and drop a listener's traffic from the internet.
 pub fn review_load_balancer(applied: &Applied<'_>) {
     let Outcome::LoadBalancer(id) = applied.outcome else {
         return;
     };
     let balancer = applied.state.load_balancers.get(id);
-    let Some(balancer) = balancer.filter(|balancer| balancer.options.is_filtered()) else {
+    let has_groups =
+        |options: &Options| options.is_filtered() || !options.security_groups.is_empty();
+    let Some(balancer) = balancer.filter(|balancer| has_groups(&balancer.options)) else {
         return;
     };
     for listener in &balancer.listeners {

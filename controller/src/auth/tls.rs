@@ -20,10 +20,11 @@ pub use self::names::{FromAcme, certified};
 pub use self::stored::stored;
 use crate::config::Config;
 
-/// The ALPN name of HTTP/1.1, which only the console offers.
+/// The ALPN name of HTTP/1.1. The API's port accepts it only to say that it serves gRPC.
 pub const HTTP1: &[u8] = b"http/1.1";
-/// The ALPN name with which an ACME authority asks for the answer to its challenge.
-const ACME: &[u8] = b"acme-tls/1";
+/// The ALPN name with which an ACME authority asks for the answer to its challenge. Only the
+/// console offers it.
+pub const ACME: &[u8] = b"acme-tls/1";
 
 #[derive(Clone)]
 pub struct Tls {
@@ -113,7 +114,7 @@ fn server(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(resolver);
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec(), HTTP1.to_vec()];
     // A resumed session would restore its original certificate without verification.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -85,6 +85,11 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
+        if !is_grpc(&request) {
+            let refusal = wrong_port(&self.context);
+            drain(Body::new(request.into_body()));
+            return Box::pin(async { Ok(refusal) });
+        }
         // Call the instance that `poll_ready` prepared, and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
@@ -156,9 +161,35 @@ fn controllers(state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
     ))
 }
 
-/// Responds with an error and briefly drains the request. Otherwise HTTP/2 counts the data still in
-/// flight as a client error, and closes the whole connection after `RESETS_MAX` of those.
-fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
+fn is_grpc<B>(request: &http::Request<B>) -> bool {
+    let content_type = request.headers().get(http::header::CONTENT_TYPE);
+    match content_type {
+        Some(value) => value.as_bytes().starts_with(b"application/grpc"),
+        None => request.method() == http::Method::POST,
+    }
+}
+
+/// Returns the answer to `curl` or a browser, which would not show a gRPC status.
+fn wrong_port(context: &Context) -> http::Response<Body> {
+    let place = context
+        .config
+        .console_url()
+        .unwrap_or_else(|| "the web console's port, which is off on this controller".to_owned());
+    let status = status::invalid(
+        "content-type",
+        format!("this port serves only gRPC; send JSON to {place}"),
+    );
+    super::connect::refusal(http::StatusCode::UNSUPPORTED_MEDIA_TYPE, &status).map(Body::new)
+}
+
+fn refuse(rest: Body, status: &Status) -> http::Response<Body> {
+    drain(rest);
+    status.clone().into_http()
+}
+
+/// Briefly reads a refused request. Otherwise HTTP/2 counts the data still in flight as a client
+/// error, and closes the whole connection after `RESETS_MAX` of those.
+fn drain(mut rest: Body) {
     tokio::spawn(tokio::time::timeout(REST_WAIT, async move {
         let mut bytes = 0;
         while bytes <= REST_BYTES_MAX
@@ -167,7 +198,6 @@ fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
             bytes += frame.data_ref().map_or(0, Bytes::len);
         }
     }));
-    status.clone().into_http()
 }
 
 /// The inputs of the authorization decision.

@@ -1,5 +1,5 @@
-//! Serves the web console and the EC2 endpoint, on ports and with connection limits of their own.
-//! Both call the API in process, through the same layers as calls from the network.
+//! Serves the web console, the JSON API and the EC2 endpoint, on ports and with connection limits of
+//! their own. All call the API in process, through the same layers as calls from the network.
 
 use std::io;
 use std::pin::pin;
@@ -24,7 +24,7 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::listener::{self, Connection, Limits};
 use super::observe::Observe;
-use super::{RESETS_MAX, ec2};
+use super::{RESETS_MAX, connect, ec2};
 use crate::api;
 use crate::context::SharedContext;
 use crate::server::authorize::Authorize;
@@ -88,10 +88,7 @@ pub async fn start(
     }
     let incoming = listener::serve(sockets, tls, limits)?;
     let context = Arc::clone(context);
-    let routes = api::routes(&context).add_service(api::watch::Service {
-        context: Arc::clone(&context),
-    });
-    let routes = routes.prepare();
+    let routes = api::routes(&context).prepare();
     let services = move |peer: TlsConnectInfo<Connection>| {
         let source = peer.get_ref().remote().ip().to_string();
         let services = services(&context, &routes, peer);
@@ -130,7 +127,8 @@ fn services(
     }))
 }
 
-/// Serves each connection in a task of its own. A request goes to the EC2 endpoint or the console.
+/// Serves each connection in a task of its own. A request goes to the EC2 endpoint, the JSON API or
+/// the console.
 async fn serve(
     mut incoming: listener::Incoming,
     services: impl Fn(TlsConnectInfo<Connection>) -> (Services, Arc<dyn Keys>),
@@ -149,10 +147,15 @@ async fn serve(
             request.extensions_mut().insert(address);
             let router = router.clone();
             let keys = Arc::clone(&keys);
+            let api = Arc::clone(&services.0);
             async move {
-                match nube_ec2::is_for_endpoint(&request) {
-                    true => Ok(nube_ec2::serve(&*keys, request.map(nube_ec2::Body::new)).await),
-                    false => router.oneshot(request).await,
+                let request = request.map(nube_ec2::Body::new);
+                if nube_ec2::is_for_endpoint(&request) {
+                    Ok(nube_ec2::serve(&*keys, request).await)
+                } else if connect::is_for_api(&request) {
+                    Ok(connect::serve(api, request).await)
+                } else {
+                    router.oneshot(request).await
                 }
             }
         });

@@ -25,6 +25,7 @@ use futures::stream::BoxStream;
 use nube_types::Shares;
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -35,7 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 pub use connection::{Connection, Guarded};
 use connection::{Slot, UnprovenConnections};
 
-use crate::auth::tls::HTTP1;
+use crate::auth::tls::{ACME, HTTP1};
 
 /// The limits of one controller.
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +83,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 const DRAIN_BYTES_MAX: u64 = 64 << 10;
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
     connection: close\r\n\r\nThis port serves HTTPS. Start the address with https://\n";
+
+const USE_GRPC: &[u8] = b"HTTP/1.1 415 Unsupported Media Type\r\ncontent-type: text/plain\r\n\
+    connection: close\r\n\r\nThis port serves only gRPC. Send JSON to the HTTPS port of the web console.\n";
 
 pub type Incoming = BoxStream<'static, io::Result<TlsStream<Guarded>>>;
 
@@ -260,25 +264,35 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// A browser sends plain HTTP when an address is typed without its scheme, and gets a hint.
+/// A browser sends plain HTTP when an address is typed without its scheme, and a program may send
+/// HTTP/1.1 to the API's port. Both get a hint.
 async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<Guarded>> {
-    let is_for_browsers = tls
+    let is_console = tls
         .config()
         .alpn_protocols
         .iter()
-        .any(|protocol| protocol == HTTP1);
-    if is_for_browsers {
+        .any(|protocol| protocol == ACME);
+    if is_console {
         proxied::take_header(&mut io).await?;
     }
     // An HTTP request starts with its method in capitals, which no TLS record does.
-    if is_for_browsers && io.peek().await?.is_ascii_uppercase() {
-        io.write_all(USE_HTTPS).await?;
-        io.shutdown().await?;
-        // Closing with unread data would reset the connection, and discard the hint.
-        tokio::io::copy(&mut io.take(DRAIN_BYTES_MAX), &mut tokio::io::sink()).await?;
-        return Err(io::Error::other("the client sent plain HTTP"));
+    if io.peek().await?.is_ascii_uppercase() {
+        return refuse(io, if is_console { USE_HTTPS } else { USE_GRPC }).await;
     }
-    tls.accept(io).await
+    let stream = tls.accept(io).await?;
+    let (_, session) = stream.get_ref();
+    match !is_console && session.alpn_protocol() == Some(HTTP1) {
+        true => refuse(stream, USE_GRPC).await,
+        false => Ok(stream),
+    }
+}
+
+async fn refuse<T>(mut io: impl AsyncRead + AsyncWrite + Unpin, hint: &[u8]) -> io::Result<T> {
+    io.write_all(hint).await?;
+    io.shutdown().await?;
+    // Closing with unread data would reset the connection, and discard the hint.
+    tokio::io::copy(&mut io.take(DRAIN_BYTES_MAX), &mut tokio::io::sink()).await?;
+    Err(io::Error::other("the client speaks another protocol"))
 }
 
 /// Runs in its own task, so a slow handshake does not delay others.

@@ -128,10 +128,6 @@ pub fn balancer(targets: &[(InstanceId, bool)]) -> DesiredLoadBalancer {
         takes_new: *takes_new,
     };
     DesiredLoadBalancer {
-        health_path: String::new(),
-        keeps_client_address: false,
-        applies_security_groups: false,
-        edge: String::new(),
         load_balancer_id: LoadBalancerId(1).to_string(),
         address: "10.0.0.200".to_owned(),
         listeners: vec![DesiredListener {
@@ -143,5 +139,6 @@ pub fn balancer(targets: &[(InstanceId, bool)]) -> DesiredLoadBalancer {
         health_port: 8080,
         health_interval_ms: 200,
         health_threshold: 2,
+        ..Default::default()
     }
 }

@@ -113,19 +113,35 @@ pub(super) fn answer(rules: &mut Rules, policy: &Policy<'_>, mark: &Value) {
     rules.rule(chain, vec![mark.clone(), accept()]);
 }
 
-/// Sends the flows of the balancers that apply security groups through their targets' rules.
+/// Sends balanced flows through the security groups of their load balancer, or those of its targets.
 fn apply_groups(rules: &mut Rules, chain: &str, policy: &Policy<'_>, is_reply: bool) {
     for (addresses, balancer) in all(policy) {
-        if let Some(check) = groups::check_target(policy, balancer, is_reply) {
-            let to_balancer = matches(
-                first_destination(),
-                any_of(addresses.iter().map(text).collect()),
+        let to_balancer = matches(
+            first_destination(),
+            any_of(addresses.iter().map(text).collect()),
+        );
+        let mut checks = Vec::from_iter(
+            groups::check_target(policy, balancer, is_reply).map(|check| vec![check]),
+        );
+        for listener in &balancer.listeners {
+            checks.extend(
+                groups::check_client(balancer, listener, is_reply).map(|check| {
+                    vec![
+                        matches(meta("l4proto"), json!(protocol_name(listener))),
+                        matches(outside::first_port(), json!(listener.port)),
+                        check,
+                    ]
+                }),
             );
+        }
+        if !checks.is_empty() {
             rules.rule(
                 chain,
                 [vec![to_balancer.clone()], outside::drop_forged()].concat(),
             );
-            rules.rule(chain, vec![to_balancer, check]);
+        }
+        for check in checks {
+            rules.rule(chain, [vec![to_balancer.clone()], check].concat());
         }
     }
 }

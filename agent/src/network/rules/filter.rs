@@ -125,6 +125,7 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     balance::sets(rules, policy);
     elastic_pairs(rules, policy);
     let verdicts = group_chains(rules, policy);
+    super::groups::listener_chains(rules, policy.spec);
     for (name, elements) in verdicts {
         rules.verdicts(name, &["ifname"], elements);
     }

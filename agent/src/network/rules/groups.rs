@@ -15,6 +15,7 @@ use crate::host::nft::word::{
     back, between, count, drop, jump, matches, meta, payload, prefix, text,
 };
 use crate::host::nft::{Element, Rules};
+use crate::network::spec::ListenerSpec;
 use crate::network::spec::{
     LoadBalancerSpec, NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec,
 };
@@ -134,6 +135,79 @@ pub(super) fn check_target(
     Some(
         json!({ "vmap": { "key": payload("ip", field), "data": { "set": Vec::from_iter(verdicts) } } }),
     )
+}
+
+/// Returns the ingress rules of these groups that cover a port.
+pub fn rules_for_port<'a>(
+    spec: &'a NetworkSpec,
+    groups: &'a [SecurityGroupId],
+    protocol: Protocol,
+    port: u16,
+) -> impl Iterator<Item = &'a RuleSpec> {
+    let rules = groups
+        .iter()
+        .filter_map(|group| spec.groups.get(group))
+        .flatten();
+    rules.filter(move |rule| {
+        rule.ingress
+            && [Protocol::Any, protocol].contains(&rule.protocol)
+            && rule
+                .ports
+                .is_none_or(|(first, last)| (first..=last).contains(&port))
+    })
+}
+
+fn listener_chain(balancer: &LoadBalancerSpec, listener: &ListenerSpec, is_reply: bool) -> String {
+    let way = if is_reply { "client_back" } else { "client" };
+    let protocol = super::balance::protocol_name(listener);
+    format!(
+        "{way}_{:08x}_{protocol}{}",
+        balancer.address.to_bits(),
+        listener.port
+    )
+}
+
+/// Returns the statement that sends a balanced packet through its load balancer's own ingress
+/// rules, or `None` if that has no groups.
+pub(super) fn check_client(
+    balancer: &LoadBalancerSpec,
+    listener: &ListenerSpec,
+    is_reply: bool,
+) -> Option<Value> {
+    (!balancer.security_groups.is_empty())
+        .then(|| jump(&listener_chain(balancer, listener, is_reply)))
+}
+
+/// Adds the chains of the listeners whose load balancers have groups. A translated packet no longer
+/// has the listener's port, so each chain has only the peers of the rules that cover it.
+pub(super) fn listener_chains(rules: &mut Rules, spec: &NetworkSpec) {
+    for balancer in spec
+        .load_balancers
+        .values()
+        .filter(|balancer| !balancer.security_groups.is_empty())
+    {
+        for listener in &balancer.listeners {
+            for is_reply in [false, true] {
+                let chain = listener_chain(balancer, listener, is_reply);
+                rules.chain(&chain);
+                let peers = rules_for_port(
+                    spec,
+                    &balancer.security_groups,
+                    listener.protocol,
+                    listener.port,
+                )
+                .map(|rule| RuleSpec {
+                    protocol: Protocol::Any,
+                    ports: None,
+                    ..*rule
+                });
+                for statements in peers.flat_map(|rule| statements(&rule, is_reply)) {
+                    rules.rule(&chain, statements);
+                }
+                rules.rule(&chain, vec![count("denied_in"), drop()]);
+            }
+        }
+    }
 }
 
 /// Adds the chains for each set of groups, and returns which tap has which.

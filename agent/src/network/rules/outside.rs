@@ -50,16 +50,20 @@ fn balancer<'a>(
     Some((balancer, listener))
 }
 
+/// The port that a flow was sent to before its translation.
+pub(super) fn first_port() -> Value {
+    json!({ "ct": { "key": "proto-dst", "dir": "original" } })
+}
+
 /// Matches a port's flows at its edge, in both directions.
 fn flows(port: &Forwarded, then: impl IntoIterator<Item = Value>) -> Vec<Value> {
-    let first_port = json!({ "ct": { "key": "proto-dst", "dir": "original" } });
     let port_matches = [
         matches(
             first_destination(),
             prefix(UPLINK_PREFIX.address(), UPLINK_PREFIX.length()),
         ),
         matches(meta("l4proto"), json!(port.protocol)),
-        matches(first_port, json!(port.public.port())),
+        matches(first_port(), json!(port.public.port())),
     ];
     port_matches.into_iter().chain(then).collect()
 }
@@ -158,7 +162,10 @@ fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Val
             to(port.edge, port.protocol, targets, listener.target_port),
         );
         let balanced_chain = &format!("balanced_{way}");
-        if let Some(check) = groups::check_target(policy, balancer, !is_original) {
+        let own_check = groups::check_client(balancer, listener, !is_original);
+        if let Some(check) =
+            own_check.or_else(|| groups::check_target(policy, balancer, !is_original))
+        {
             rules.rule(balanced_chain, [balanced.clone(), drop_forged()].concat());
             rules.rule(balanced_chain, [balanced.clone(), vec![check]].concat());
         }

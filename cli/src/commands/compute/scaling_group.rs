@@ -92,6 +92,7 @@ async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
 async fn update(app: &App, client: &Client, args: Update) -> Result<()> {
     let user_data = args.user_data.as_deref().map(launch::user_data::read);
     let request = UpdateScalingGroupRequest {
+        load_balancer: None,
         request_id: client.request_id(),
         scaling_group: args.group.name,
         desired: args.size,

@@ -63,6 +63,8 @@ fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
         target_labels: args.target_labels.into_iter().flatten().collect(),
         health_check: Some(health_check(&args.options)),
         elastic_address: args.address.unwrap_or_default(),
+        security_groups: named_groups(&args.options),
+        health_statuses: args.options.health_status.unwrap_or_default(),
         health_path: args.options.health_path.unwrap_or_default(),
         keep_client_address: args.options.keep_client_address.unwrap_or_default(),
         apply_security_groups: args.options.apply_security_groups.unwrap_or_default(),
@@ -78,10 +80,23 @@ fn update_request(client: &Client, args: Update) -> UpdateLoadBalancerRequest {
         target_labels: args.target_labels.into_iter().flatten().collect(),
         health_check: Some(health_check(&args.options)),
         elastic_address: args.address,
+        security_groups: named_groups(&args.options),
+        remove_security_groups: !args.options.security_groups.is_empty(),
+        health_statuses: args.options.health_status,
         health_path: args.options.health_path,
         keep_client_address: args.options.keep_client_address,
         apply_security_groups: args.options.apply_security_groups,
+        ..Default::default()
     }
+}
+
+fn named_groups(options: &Options) -> Vec<String> {
+    options
+        .security_groups
+        .iter()
+        .filter(|group| !group.is_empty())
+        .cloned()
+        .collect()
 }
 
 fn health_check(options: &Options) -> HealthCheck {
@@ -89,6 +104,8 @@ fn health_check(options: &Options) -> HealthCheck {
         port: options.health_port.unwrap_or_default(),
         interval_seconds: options.health_interval.unwrap_or_default(),
         threshold: options.health_threshold.unwrap_or_default(),
+        timeout_seconds: options.health_timeout.unwrap_or_default(),
+        unhealthy_threshold: options.unhealthy_threshold.unwrap_or_default(),
     }
 }
 
@@ -135,6 +152,7 @@ mod test {
                 port: 8080,
                 interval_seconds: 1,
                 threshold: 2,
+                ..Default::default()
             }),
             targets: vec![
                 target("web-1", "healthy", ""),

@@ -16,7 +16,13 @@ use crate::config::Contexts;
 use crate::output::{Output, now_ms};
 
 /// The services that Nube offers, as AWS's SDKs name them.
-const SERVICES: [&str; 4] = ["ec2", "sts", "ssm", "auto_scaling"];
+const SERVICES: [&str; 5] = [
+    "ec2",
+    "sts",
+    "ssm",
+    "auto_scaling",
+    "elastic_load_balancing_v2",
+];
 /// A line of a PEM file has 64 characters, which encode this many bytes.
 const PEM_LINE_BYTES: usize = 48;
 

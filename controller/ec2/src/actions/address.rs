@@ -3,6 +3,8 @@
 use nube_proto::v1;
 
 use super::instance;
+use super::prepared_interface::{self, Prepared};
+use super::tag;
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{ADDRESS, INSTANCE, INTERFACE, digits};
@@ -26,9 +28,12 @@ pub async fn addresses(call: &Call<'_>) -> Result<Vec<v1::Address>> {
     Ok(addresses)
 }
 
-/// Returns the id of the address's association with an instance or a NAT gateway.
+/// Returns the id of the address's association with an interface, an instance or a NAT gateway.
 pub fn association_id(address: &v1::Address) -> Option<String> {
-    let holder = non_empty(&address.instance_id).or(non_empty(&address.nat_gateway_id))?;
+    let interface = address.labels.get(prepared_interface::LABEL).cloned();
+    let holder = interface
+        .or(non_empty(&address.instance_id))
+        .or(non_empty(&address.nat_gateway_id))?;
     association(&address.id, &holder)
 }
 
@@ -44,6 +49,8 @@ pub fn association(address: &str, holder: &str) -> Option<String> {
 
 fn show(call: &Call<'_>, address: &v1::Address) -> Xml {
     let instance = non_empty(&address.instance_id);
+    let prepared = address.labels.get(prepared_interface::LABEL).cloned();
+    let interface = prepared.or(instance.as_ref().map(|id| INTERFACE.ec2_id(id)));
     xml! {
         allocationId: ADDRESS.ec2_id(&address.id),
         publicIp: &address.address,
@@ -51,8 +58,8 @@ fn show(call: &Call<'_>, address: &v1::Address) -> Xml {
         networkBorderGroup: call.region.to_owned(),
         publicIpv4Pool: "amazon",
         associationId: association_id(address),
-        networkInterfaceId: instance.as_ref().map(|id| INTERFACE.ec2_id(id)),
-        networkInterfaceOwnerId: instance.as_ref().map(|_| &call.account),
+        networkInterfaceId: interface.as_ref(),
+        networkInterfaceOwnerId: interface.as_ref().map(|_| &call.account),
         instanceId: instance,
         tagSet: tags::show(&address.labels).unless_empty(),
     }
@@ -122,28 +129,95 @@ async fn requested(call: &Call<'_>) -> Result<String> {
     Ok(address.ok_or_else(absent)?.id)
 }
 
+pub async fn point_at(
+    call: &Call<'_>,
+    address: String,
+    instance: String,
+    r#move: bool,
+) -> Result<v1::Address> {
+    call.change(v1::AssociateAddressRequest {
+        address,
+        instance,
+        r#move,
+        ..Default::default()
+    })
+    .await
+    .recode("ADDRESS_IN_USE", "Resource.AlreadyAssociated")
+    .recode("WRONG_STATE", "Gateway.NotAttached")
+}
+
+/// Records the prepared interface of an address, or that it has none. The address then follows
+/// that interface from one instance to the next.
+async fn set_interface(
+    call: &Call<'_>,
+    address: &mut v1::Address,
+    interface: Option<&String>,
+) -> Result<()> {
+    let label = prepared_interface::LABEL;
+    if address.labels.get(label) != interface {
+        let labels = tags::attributes(&[(label, interface.map(String::as_str))]);
+        address.labels.remove(label);
+        address.labels.extend(labels.clone());
+        let remove = Vec::from_iter(interface.is_none().then(|| label.to_owned()));
+        tag::set(call, (ADDRESS.native, &address.id), labels, remove).await?;
+    }
+    Ok(())
+}
+
+async fn associate_with_prepared(
+    call: &Call<'_>,
+    id: String,
+    prepared: &Prepared,
+    may_move: bool,
+) -> Result<v1::Address> {
+    call.params.allow_only(&[(
+        "PrivateIpAddress",
+        prepared.private_ip().map_or("", String::as_str),
+    )])?;
+    let mut address = ADDRESS.find(addresses(call).await?, &id, |address| &address.id)?;
+    let is_elsewhere = association_id(&address).is_some()
+        && address.labels.get(prepared_interface::LABEL) != Some(&prepared.id);
+    if is_elsewhere && !may_move {
+        return Err(Fault::new(
+            "Resource.AlreadyAssociated",
+            "The address is associated already",
+        ));
+    }
+    if is_elsewhere {
+        call.change(v1::DisassociateAddressRequest {
+            address: id.clone(),
+            ..Default::default()
+        })
+        .await?;
+    }
+    // The label comes first. A launch at the same time then finds it, or is found below.
+    set_interface(call, &mut address, Some(&prepared.id)).await?;
+    match prepared.instance(call).await? {
+        Some(instance) => point_at(call, id, instance.id, true).await,
+        None => Ok(address),
+    }
+}
+
 pub async fn associate(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
     let address = requested(call).await?;
     let interface = params.optional_id("NetworkInterfaceId", &INTERFACE)?;
-    let instance = params.optional_id("InstanceId", &INSTANCE)?.or(interface);
-    let instance = instance.ok_or_else(|| params.missing("InstanceId"))?;
-    if params.text("PrivateIpAddress").is_some() {
-        let private_ip = instance::get(call, instance.clone()).await?.private_ip;
-        params.allow_only(&[("PrivateIpAddress", &private_ip)])?;
+    let holder = params.optional_id("InstanceId", &INSTANCE)?.or(interface);
+    let holder = holder.ok_or_else(|| params.missing("InstanceId"))?;
+    let may_move = params.flag("AllowReassociation")? != Some(false);
+    if let Some(prepared) = prepared_interface::find(call, &holder).await? {
+        let address = associate_with_prepared(call, address, &prepared, may_move).await?;
+        return Ok(done().and(xml! { associationId: association_id(&address) }));
     }
-    let r#move = params.flag("AllowReassociation")? != Some(false);
-    let result = call
-        .change(v1::AssociateAddressRequest {
-            address,
-            instance,
-            r#move,
-            ..Default::default()
-        })
-        .await;
-    let address = result
-        .recode("ADDRESS_IN_USE", "Resource.AlreadyAssociated")
-        .recode("WRONG_STATE", "Gateway.NotAttached")?;
+    let instance = instance::get(call, holder).await?;
+    params.allow_only(&[("PrivateIpAddress", &instance.private_ip)])?;
+    let mut address = point_at(call, address, instance.id.clone(), may_move).await?;
+    set_interface(
+        call,
+        &mut address,
+        instance.labels.get(prepared_interface::LABEL),
+    )
+    .await?;
     Ok(done().and(xml! { associationId: association_id(&address) }))
 }
 
@@ -159,11 +233,13 @@ pub async fn disassociate(call: &Call<'_>) -> Result<Xml> {
                 .id
         }
     };
-    call.change(v1::DisassociateAddressRequest {
-        address,
-        ..Default::default()
-    })
-    .await?;
+    let mut address = call
+        .change(v1::DisassociateAddressRequest {
+            address,
+            ..Default::default()
+        })
+        .await?;
+    set_interface(call, &mut address, None).await?;
     Ok(done())
 }
 

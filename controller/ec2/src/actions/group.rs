@@ -159,3 +159,18 @@ pub async fn assign(call: &Call<'_>, instance: String, security_groups: Vec<Stri
     .await?;
     Ok(())
 }
+
+/// Returns these ids if they are groups of a network, or for none the id of its default group.
+pub async fn in_network(call: &Call<'_>, network: &str, ids: Vec<String>) -> Result<Vec<String>> {
+    let mut groups = groups(call).await?;
+    groups.retain(|group| group.network_id.is_empty() || group.network_id == network);
+    if ids.is_empty() {
+        let default =
+            named(&groups, network, "default").or_else(|_| named(&groups, "", "default"))?;
+        return Ok(vec![default.id.clone()]);
+    }
+    for id in &ids {
+        GROUP.find(&groups, id, |group| &group.id)?;
+    }
+    Ok(ids)
+}

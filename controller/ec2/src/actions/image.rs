@@ -1,10 +1,13 @@
 //! AMIs, which are the images that the project may launch.
 
+pub mod alias;
+
 use std::time::Duration;
 
 use nube_proto::v1;
 use nube_types::ProjectId;
 
+use self::alias::Alias;
 use super::{tag, volume};
 use crate::call::Call;
 use crate::fault::{Recode, Result};
@@ -34,8 +37,30 @@ fn description(image: &v1::Image) -> Option<String> {
     ))
 }
 
-fn show(image: &v1::Image, owner: &String) -> Xml {
-    let name = tags::attribute(&image.labels, tags::NAME, &image.name);
+fn name(image: &v1::Image) -> String {
+    tags::attribute(&image.labels, tags::NAME, &image.name)
+}
+
+fn show(image: &v1::Image, alias: Option<&Alias>, owner: &String) -> Xml {
+    /// An alias looks this much older than its image, so that a search for the newest prefers that.
+    const ALIAS_AGE_MS: u64 = 1_000;
+    let name = alias
+        .and_then(|alias| alias.name.clone())
+        .unwrap_or_else(|| name(image));
+    let (id, description, created_at_ms, tags) = match alias {
+        None => (
+            IMAGE.ec2_id(&image.id),
+            description(image),
+            image.created_at_ms,
+            tags::show(&image.labels).unless_empty(),
+        ),
+        Some(alias) => (
+            alias.id.clone(),
+            Some(alias::description(image)),
+            image.created_at_ms.saturating_sub(ALIAS_AGE_MS),
+            Xml::Absent,
+        ),
+    };
     let ebs = xml! {
         volumeSize: image.disk_mib_min.div_ceil(1024),
         volumeType: "gp3",
@@ -43,22 +68,19 @@ fn show(image: &v1::Image, owner: &String) -> Xml {
         encrypted: false,
     };
     xml! {
-        imageId: IMAGE.ec2_id(&image.id),
-        imageLocation: format!("{owner}/{name}"),
-        name: name,
-        description: description(image),
-        imageState: "available",
-        imageOwnerId: owner,
-        creationDate: time(image.created_at_ms),
-        isPublic: image.public,
-        architecture: &image.architecture,
-        imageType: "machine",
-        sourceInstanceId: image.labels.get(SOURCE),
-        bootMode: if image.firmware() == v1::Firmware::Uefi { "uefi" } else { "legacy-bios" },
-        rootDeviceName: volume::ROOT_DEVICE,
-        blockDeviceMapping: list([xml! { deviceName: volume::ROOT_DEVICE, ebs: ebs }]),
-        tagSet: tags::show(&image.labels).unless_empty(),
-    }
+    imageId: id, imageLocation: format!("{owner}/{name}"),
+    name: name,
+    description: description, imageState: "available",
+    imageOwnerId: owner,
+    creationDate: time(created_at_ms),
+    isPublic: image.public,
+    architecture: &image.architecture,
+    imageType: "machine",
+    sourceInstanceId: image.labels.get(SOURCE),
+    bootMode: if image.firmware() == v1::Firmware::Uefi { "uefi" } else { "legacy-bios" },
+    rootDeviceName: volume::ROOT_DEVICE,
+    blockDeviceMapping: list([xml! { deviceName: volume::ROOT_DEVICE, ebs: ebs }]),
+    tagSet: tags }
     .and(platform(image.hardware))
 }
 
@@ -68,9 +90,10 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let owners = call.params.list("Owner");
     let users = call.params.list("ExecutableBy");
     let is_caller = |account: &str| account == "self" || account == call.account;
-    let aliases = call.read(v1::GetAwsSettingsRequest {}).await?.owners;
+    let settings = call.read(v1::GetAwsSettingsRequest {}).await?;
     let images = call.read_all(v1::ListImagesRequest::default()).await?;
-    let show = |image: &v1::Image| {
+    let aliases = alias::lookup(call, &settings, &Vec::from_iter(images.iter().map(name))).await?;
+    let show = |image: &v1::Image, alias: Option<&Alias>| {
         let owner = image
             .project_id
             .parse()
@@ -78,14 +101,16 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
             .unwrap_or_default();
         let is_own = image.offered_by.is_empty();
         // The owner's names are its account number and, for a public image, its aliases.
-        let names = aliases
+        let names = settings
+            .owners
             .iter()
             .filter(|(_, project)| image.public && **project == image.project_id)
             .map(|(alias, _)| alias)
             .chain([&owner]);
-        let alias = names.clone().find(|name| name.parse::<u64>().is_err());
-        let is_owner = |wanted: &&str| {
-            names.clone().any(|name| name == wanted) || (is_own && is_caller(wanted))
+        let owner_alias = names.clone().find(|name| name.parse::<u64>().is_err());
+        let is_owner = |wanted: &&str| match is_caller(wanted) {
+            true => is_own && alias.is_none(),
+            false => names.clone().any(|name| name == wanted),
         };
         // `ExecutableBy` selects public images with `all`, and others' images with the caller.
         let is_user = |user: &&str| {
@@ -100,11 +125,17 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
         let is_wanted = matches_owner && matches_user;
         // The image of a clone or a snapshot is shown only to those who ask for it by id.
         let is_internal = !image.clones_of.is_empty() && call.params.list("ImageId").is_empty();
-        show(image, &owner).and(
-            xml! { imageOwnerAlias: alias, _owners: list(names), _omit: !is_wanted || is_internal },
+        show(image, alias, &owner).and(xml! { imageOwnerAlias: owner_alias, _owners: list(names), _omit: !is_wanted || is_internal },
         )
     };
-    Ok(images.iter().map(show).collect())
+    let aliased = aliases
+        .iter()
+        .map(|(alias, image)| show(image, Some(alias)));
+    Ok(images
+        .iter()
+        .map(|image| show(image, None))
+        .chain(aliased)
+        .collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
@@ -148,15 +179,19 @@ pub async fn deregister(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
-    let image = call.params.id("ImageId", &IMAGE)?;
+    let id = call.params.required("ImageId")?;
+    let image = alias::resolve(call, id).await?;
     call.params
         .allow_only(&[("Attribute", "description|launchPermission")])?;
     let image = call.read(v1::GetImageRequest { image }).await?;
     let attribute = match call.params.required("Attribute")? {
+        "description" if IMAGE.is_of_aws(id) => {
+            xml! { description: xml! { value: alias::description(&image) } }
+        }
         "description" => xml! { description: xml! { value: description(&image) } },
         _ => xml! { launchPermission: list(image.public.then(|| xml! { group: "all" })) },
     };
-    Ok(xml! { imageId: IMAGE.ec2_id(&image.id) }.and(attribute))
+    Ok(xml! { imageId: id.to_owned() }.and(attribute))
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {

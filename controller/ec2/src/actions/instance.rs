@@ -8,16 +8,17 @@ use nube_proto::rpc;
 use nube_proto::v1::{self, DesiredState, InstanceState};
 
 use super::{catalog, group, interface, key_pair, option, volume};
+use super::{image, reservation};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result};
-use crate::id::{IMAGE, INSTANCE, VPC, digits};
+use crate::id::{INSTANCE, VPC};
 use crate::listing::Listing;
 use crate::tags;
 use crate::xml::{EMPTY, Xml, done, list, non_empty, time};
 use crate::zones::Zones;
 
 pub const INSTANCES: Listing = Listing {
-    arrange: reservations,
+    arrange: reservation::join,
     ..Listing::new(
         "reservationSet",
         "instanceId",
@@ -59,7 +60,6 @@ pub const STATUSES: Listing = Listing::new(
 )
 .with_ids("InstanceId", &INSTANCE);
 
-pub const RESERVATION: &str = "aws:reservation";
 pub const KEY_NAME: &str = "aws:key-name";
 pub const CLIENT_TOKEN: &str = "aws:client-token";
 /// Up to this many instances are read one by one. For more, the whole list is read.
@@ -215,17 +215,6 @@ impl Related {
         if is_uefi { "uefi" } else { "legacy-bios" }
     }
 
-    /// Tools connect to this name, so it is the address unless the operator publishes a domain.
-    pub fn public_name(&self, instance: &v1::Instance) -> String {
-        match (
-            instance.elastic_address.as_str(),
-            self.zones.settings.public_domain(),
-        ) {
-            (address @ "", _) | (address, "") => address.to_owned(),
-            (address, domain) => format!("ec2-{}.{domain}", address.replace('.', "-")),
-        }
-    }
-
     pub fn groups_of(&self, instance: &v1::Instance) -> Xml {
         let ids = instance.security_group_ids.iter();
         list(ids.map(|id| xml! { groupId: id, groupName: self.groups.get(id) }))
@@ -298,28 +287,19 @@ fn reasons(instance: &v1::Instance) -> Xml {
     }
 }
 
-/// Returns the position in its launch, from 0. Instances are named `vm-DIGITS-1` and so on.
-fn launch_index(instance: &v1::Instance) -> Option<u32> {
-    instance.labels.get(RESERVATION)?;
-    let (_, number) = instance.name.strip_prefix("vm-")?.split_once('-')?;
-    number.parse::<u32>().ok()?.checked_sub(1)
-}
-
 pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml {
     let key = || related.keys.get(instance.ssh_key_ids.first()?);
     let zone = related.zones.show(&instance.labels, &instance.zone);
-    let reservation = instance
-        .labels
-        .get(RESERVATION)
-        .map_or(digits(&instance.id), String::as_str);
+
     let fields = xml! {
         instanceId: &instance.id,
-        _reservation: format!("r-{reservation}"),
+        _reservation: reservation::id(instance),
+        _order: reservation::order(instance),
         _owner: &call.account,
-        imageId: IMAGE.ec2_id(&instance.image_id),
+        imageId: image::alias::given_id(instance),
         instanceState: state(instance),
         keyName: instance.labels.get(KEY_NAME).or_else(key),
-        amiLaunchIndex: launch_index(instance).unwrap_or(0),
+        amiLaunchIndex: reservation::launch_index(instance),
         instanceType: type_name(instance),
         launchTime: time(instance.started_at_ms),
         usageOperationUpdateTime: time(instance.created_at_ms),
@@ -330,13 +310,13 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         rootDeviceName: volume::root_device(instance),
         blockDeviceMapping: related.devices_of(instance),
         clientToken: tags::attribute(&instance.labels, CLIENT_TOKEN, ""),
-        dnsName: related.public_name(instance),
+        dnsName: related.zones.public_name(&instance.elastic_address),
         tagSet: tags::show(&instance.labels).unless_empty(),
     };
     let fields = fields
         .and(reasons(instance))
         .and(option::show(instance))
-        .and(super::image::platform(instance.hardware));
+        .and(image::platform(instance.hardware));
     if is_terminated(instance) {
         return fields
             .and(xml! { privateDnsName: "", groupSet: EMPTY, networkInterfaceSet: EMPTY });
@@ -352,19 +332,6 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         groupSet: related.groups_of(instance),
         networkInterfaceSet: list([interface::show(call, instance, related, None)]),
     })
-}
-
-/// Joins the instances that were launched together.
-pub fn reservations(instances: Vec<Xml>) -> Vec<Xml> {
-    let mut joined: BTreeMap<_, Vec<Xml>> = BTreeMap::new();
-    for instance in instances {
-        let key = ["_reservation", "_owner"].map(|field| instance.get(field).text().to_owned());
-        joined.entry(key).or_default().push(instance);
-    }
-    let show = |([id, owner], instances): ([String; 2], Vec<Xml>)| {
-        xml! { reservationId: id, ownerId: owner, groupSet: EMPTY, instancesSet: Xml::List(instances) }
-    };
-    joined.into_iter().map(show).collect()
 }
 
 pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {

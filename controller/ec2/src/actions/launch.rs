@@ -6,10 +6,13 @@ use nube_proto::v1::{self, LaunchInstancesRequest};
 use nube_types::limits::{INSTANCES_PER_LAUNCH_MAX, VOLUMES_PER_INSTANCE_MAX};
 
 use super::instance::{self, Related};
-use super::{catalog, group, key_pair, option, parameter, template, volume};
+use super::{
+    catalog, group, image, key_pair, option, parameter, prepared_interface, reservation, subnet,
+    template, volume,
+};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result};
-use crate::id::{GROUP, IMAGE, INSTANCE, INTERFACE, KEY_PAIR, SNAPSHOT, SUBNET, VOLUME};
+use crate::id::{GROUP, INSTANCE, INTERFACE, KEY_PAIR, SNAPSHOT, SUBNET, VOLUME};
 use crate::params::{Form, Params, Values};
 use crate::tags;
 use crate::xml::Xml;
@@ -160,15 +163,25 @@ pub fn read(form: &Form) -> Result<LaunchInstancesRequest> {
 /// Resolves the zone, and labels the instance and its volumes with the name that chose it.
 async fn resolve_zone(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
     let given = if !request.zone.is_empty() {
-        let native_name = Zones::load(call)
-            .await?
-            .resolve("Placement.AvailabilityZone", &request.zone)?;
+        let zones = Zones::load(call).await?;
+        let native_name = zones.resolve("Placement.AvailabilityZone", &request.zone)?;
+        if request.subnet.is_empty() {
+            request.subnet = subnet::default_of_zone(call, &zones, &request.zone)
+                .await?
+                .unwrap_or_default();
+        }
         Some(std::mem::replace(&mut request.zone, native_name))
     } else if !request.subnet.is_empty() {
         // Without a zone of its own, the instance takes the name that its subnet was given.
-        super::tag::get(call, (SUBNET.native, &request.subnet))
+        let given = super::tag::get(call, (SUBNET.native, &request.subnet))
             .await?
-            .remove(zones::GIVEN)
+            .remove(zones::GIVEN);
+        // The first default subnet has a letter, but no zone in the API.
+        if let Some(letter) = given.as_ref().filter(|name| zones::is_letter(name)) {
+            let zones = Zones::load(call).await?;
+            request.zone = zones.resolve("SubnetId", &zones.full_name(letter))?;
+        }
+        given
     } else {
         None
     };
@@ -212,10 +225,11 @@ pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesR
         }
     }
     resolve_zone(call, &mut request).await?;
-    request.image = match request.image.strip_prefix("resolve:ssm:") {
-        Some(name) => parameter::image(call, name).await?.id,
-        None => form.root().id("ImageId", &IMAGE)?,
-    };
+    let image = form.root().required("ImageId")?;
+    match image.strip_prefix("resolve:ssm:") {
+        Some(name) => request.image = parameter::image(call, name).await?.id,
+        None => image::alias::choose(call, &mut request, image).await?,
+    }
     Ok(request)
 }
 
@@ -274,29 +288,37 @@ pub async fn run(call: &Call<'_>) -> Result<Xml> {
         }
         None => Default::default(),
     };
-    let values = template::merged(
+    let mut values = template::merged(
         stored,
         params.rest(),
         &["TagSpecification", "BlockDeviceMapping"],
     );
+    let interface = prepared_interface::expand(call, &mut values, max).await?;
     let mut request = request(call, values).await?;
     request.labels.extend(labels);
+    request.labels.extend(tags::attributes(&[(
+        prepared_interface::LABEL,
+        interface.as_deref(),
+    )]));
     request.labels.extend(tags::attributes(&[
         (instance::CLIENT_TOKEN, params.text("ClientToken")),
-        (instance::RESERVATION, Some(&call.digits())),
+        (reservation::LABEL, Some(&call.digits())),
     ]));
     request.one_zone = true;
-    let instances = launch_as_many_as_fit(call, request, min, max)
+    let mut instances = launch_as_many_as_fit(call, request, min, max)
         .await
         .recode("QUOTA_EXCEEDED", "InstanceLimitExceeded")
         .recode("disk_mib", "InvalidBlockDeviceMapping")
         .recode("new_volumes.size_mib", "InvalidBlockDeviceMapping")?
         .instances;
+    for instance in &mut instances {
+        prepared_interface::take_address(call, instance).await?;
+    }
     let related = Related::load(call, &instances).await?;
     let descriptions = instances
         .iter()
         .map(|instance| instance::show(call, instance, &related));
-    Ok(instance::reservations(descriptions.collect())
+    Ok(reservation::join(descriptions.collect())
         .pop()
         .unwrap_or(Xml::Absent))
 }

@@ -19,12 +19,17 @@ pub async fn image(call: &Call<'_>, name: &str) -> Result<v1::Image> {
         .images
         .remove(name);
     let text = format!(
-        "No image has the name '{}'; use /nube/image/NAME, or ask the operator for `cloudctl aws alias image`",
+        "No image has the name '{0}'; use /nube/image/NAME, or ask the operator for `cloudctl aws alias image {0} IMAGE`",
         shortened(name)
     );
     let image = alias
         .or_else(|| Some(name.strip_prefix("/nube/image/")?.to_owned()))
         .ok_or_else(|| Fault::new(ABSENT, text))?;
+    newest(call, image).await.recode("NOT_FOUND", ABSENT)
+}
+
+/// Returns the image that a reference of the API means for a launch.
+pub async fn newest(call: &Call<'_>, image: String) -> Result<v1::Image> {
     let is_disk = |image: &v1::Image| {
         matches!(
             image.disk_format(),
@@ -32,10 +37,7 @@ pub async fn image(call: &Call<'_>, name: &str) -> Result<v1::Image> {
         )
     };
     let is_exact = image.contains('@');
-    let named = call
-        .read(v1::GetImageRequest { image })
-        .await
-        .recode("NOT_FOUND", ABSENT)?;
+    let named = call.read(v1::GetImageRequest { image }).await?;
     if is_exact || is_disk(&named) {
         return Ok(named);
     }

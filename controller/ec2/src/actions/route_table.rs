@@ -2,7 +2,9 @@
 //! subnet, and the main one has a 0 before those of its network.
 
 use nube_proto::v1;
+use nube_types::Labels;
 
+use super::tag;
 use super::vpc;
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shortened};
@@ -19,11 +21,15 @@ pub const ROUTE_TABLES: Listing = Listing::new(
      association.route-table-id=associationSet.routeTableId association.subnet-id=associationSet.subnetId \
      association.gateway-id=associationSet.gatewayId \
      route.destination-cidr-block=routeSet.destinationCidrBlock route.gateway-id=routeSet.gatewayId \
-     route.state=routeSet.state route.origin=routeSet.origin route.nat-gateway-id",
+     route.state=routeSet.state route.origin=routeSet.origin route.nat-gateway-id \
+     route.destination-ipv6-cidr-block",
 )
 .with_ids_and_tags("RouteTableId", &ROUTE_TABLE);
 
 const EVERYWHERE: &str = "0.0.0.0/0";
+const EVERYWHERE_V6: &str = "::/0";
+/// The label with the gateway of the route for IPv6, which has no effect of its own.
+const IPV6_GATEWAY: &str = "aws:ipv6-gateway";
 
 async fn tables(call: &Call<'_>) -> Result<Vec<v1::RouteTable>> {
     call.read_all(v1::ListRouteTablesRequest::default()).await
@@ -71,6 +77,9 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
             origin: "CreateRoute",
         }
     });
+    let default_v6 = table.labels.get(IPV6_GATEWAY).map(|gateway| {
+        xml! { destinationIpv6CidrBlock: EVERYWHERE_V6, gatewayId: gateway, state: "active", origin: "CreateRoute" }
+    });
     let main = main_association_id(table).map(|id| (id, None));
     let subnets = table
         .subnet_ids
@@ -87,7 +96,7 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
         routeTableId: &table.id,
         vpcId: VPC.ec2_id(&table.network_id),
         ownerId: &call.account,
-        routeSet: list(local.chain(default)),
+        routeSet: list(local.chain(default).chain(default_v6)),
         associationSet: list(main.into_iter().chain(subnets).map(association)),
         propagatingVgwSet: EMPTY,
         tagSet: tags::show(&table.labels),
@@ -137,19 +146,36 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
 async fn set_route(call: &Call<'_>, gateway: Option<String>, expects_route: bool) -> Result<Xml> {
     let params = &call.params;
     let route_table = params.id("RouteTableId", &ROUTE_TABLE)?;
-    params.allow_only(&[("DestinationCidrBlock", EVERYWHERE)])?;
+    params.allow_only(&[
+        ("DestinationCidrBlock", EVERYWHERE),
+        ("DestinationIpv6CidrBlock", EVERYWHERE_V6),
+    ])?;
     // Other kinds of destinations and targets are unsupported, not missing.
     call.check_all_read()?;
-    params.required("DestinationCidrBlock")?;
+    let is_ipv6 = match (
+        params.text("DestinationCidrBlock"),
+        params.text("DestinationIpv6CidrBlock"),
+    ) {
+        (None, None) => return Err(params.missing("DestinationCidrBlock")),
+        (Some(_), Some(_)) => return Err(Fault::combination("A route has one destination")),
+        (_, ipv6) => ipv6.is_some(),
+    };
     let gateway = gateway.ok_or_else(|| params.missing("GatewayId"))?;
     let table = ROUTE_TABLE.find(tables(call).await?, &route_table, |table| &table.id)?;
-    if expects_route && !has_route(&table) {
-        let text = format!("{route_table} has no route to {EVERYWHERE}");
+    let (destination, exists) = match is_ipv6 {
+        true => (EVERYWHERE_V6, table.labels.contains_key(IPV6_GATEWAY)),
+        false => (EVERYWHERE, has_route(&table)),
+    };
+    if expects_route && !exists {
+        let text = format!("{route_table} has no route to {destination}");
         return Err(Fault::new("InvalidRoute.NotFound", text));
     }
-    if !expects_route && has_route(&table) {
-        let text = format!("{route_table} has a route to {EVERYWHERE}");
+    if !expects_route && exists {
+        let text = format!("{route_table} has a route to {destination}");
         return Err(Fault::new("RouteAlreadyExists", text));
+    }
+    if is_ipv6 {
+        return set_ipv6_route(call, &table, &gateway).await;
     }
     call.change(v1::SetDefaultRouteRequest {
         route_table,
@@ -157,6 +183,32 @@ async fn set_route(call: &Call<'_>, gateway: Option<String>, expects_route: bool
         ..Default::default()
     })
     .await?;
+    Ok(done())
+}
+
+async fn set_ipv6_route(call: &Call<'_>, table: &v1::RouteTable, gateway: &str) -> Result<Xml> {
+    let target = (ROUTE_TABLE.native, &table.id);
+    if gateway.is_empty() {
+        tag::set(call, target, Labels::new(), vec![IPV6_GATEWAY.to_owned()]).await?;
+        return Ok(done());
+    }
+    if !gateway.starts_with(GATEWAY.prefix) {
+        return Err(Fault::unsupported(
+            "Nube routes ::/0 only to an internet gateway",
+        ));
+    }
+    if GATEWAY
+        .find(super::gateway::gateways(call).await?, gateway, |gateway| {
+            &gateway.id
+        })?
+        .network_id
+        != table.network_id
+    {
+        return Err(call
+            .params
+            .invalid("GatewayId", "attach it to the route table's VPC first"));
+    }
+    tag::set_attribute(call, target, IPV6_GATEWAY, Some(gateway)).await?;
     Ok(done())
 }
 

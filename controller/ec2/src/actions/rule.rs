@@ -1,7 +1,5 @@
 //! The rules of security groups, alone and as permissions, which join those of equal ports.
 
-use std::collections::BTreeMap;
-
 use nube_proto::v1;
 use nube_proto::v1::{SecurityGroup, SecurityRule, TrafficDirection};
 
@@ -50,14 +48,19 @@ fn is_equivalent(a: &SecurityRule, b: &SecurityRule) -> bool {
 }
 
 /// Returns the group's permissions: one for each protocol and port range, with all its peers.
+/// They are in the order of their oldest rules.
 pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDirection) -> Xml {
-    let mut joined: BTreeMap<_, Vec<&SecurityRule>> = BTreeMap::new();
+    let mut joined: Vec<(_, Vec<&SecurityRule>)> = Vec::new();
     for rule in group
         .rules
         .iter()
         .filter(|rule| rule.direction() == direction)
     {
-        joined.entry(traffic(rule)).or_default().push(rule);
+        let allowed = traffic(rule);
+        match joined.iter_mut().find(|(other, _)| *other == allowed) {
+            Some((_, rules)) => rules.push(rule),
+            None => joined.push((allowed, vec![rule])),
+        }
     }
     list(joined.into_iter().map(|((protocol, numbers), rules)| {
         let [mut v4, mut v6, mut groups, mut lists] = [const { Vec::new() }; 4];
@@ -116,10 +119,14 @@ fn basic_fields(group: &SecurityGroup, rule: &SecurityRule) -> Xml {
 
 pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let groups = group::groups(call).await?;
-    Ok(groups
-        .iter()
-        .flat_map(|group| group.rules.iter().map(|rule| show(call, group, rule)))
-        .collect())
+    let mut rules = Vec::new();
+    for group in &groups {
+        // A group has its rules in the order of their creation.
+        rules.extend(group.rules.iter().enumerate().map(|(position, rule)| {
+            show(call, group, rule).and(xml! { _order: format!("{} {position:05} ", group.id) })
+        }));
+    }
+    Ok(rules)
 }
 
 /// Completes a rule that has its peer with `IpProtocol`, `FromPort` and `ToPort`.

@@ -1,7 +1,10 @@
 //! Auto Scaling groups, which are scaling groups. Labels record what a group's template was made
 //! from, so that it can be made again after each change.
 
+pub mod balancing;
+mod configuration;
 mod describe;
+mod refresh;
 mod table;
 
 use nube_proto::v1::{self, ScalingGroup};
@@ -9,7 +12,7 @@ use nube_types::{Labels, Name};
 
 pub use self::describe::{activities, describe, page};
 pub use self::table::ACTIONS;
-use super::{launch, tag, template};
+use super::{launch, tag, template, vpc};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{SUBNET, digits, native_name};
@@ -21,6 +24,8 @@ use crate::zones::Zones;
 const TEMPLATE: &str = "aws:launch-template";
 const TEMPLATE_NAME: &str = "aws:launch-template-name";
 const VERSION: &str = "aws:launch-template-version";
+/// The label with the name of its launch configuration. It is empty for a group with a template.
+const CONFIGURATION: &str = "aws:launch-configuration";
 /// The label with the zones as the client named them. It is empty for a group with subnets.
 const ZONES: &str = "aws:zones";
 const GRACE: &str = "aws:grace-period";
@@ -34,7 +39,6 @@ const DEFAULT_COOLDOWN_SECONDS: u32 = 300;
 
 /// The values of AWS's options that describe every group here.
 const FIXED: &[(&str, &str)] = &[
-    ("HealthCheckType", "EC2"),
     ("NewInstancesProtectedFromScaleIn", "false"),
     ("CapacityRebalance", "false"),
     ("HonorCooldown", "false"),
@@ -115,18 +119,49 @@ fn subnets(group: &ScalingGroup) -> Vec<String> {
     ids.filter(|id| !id.is_empty()).cloned().collect()
 }
 
-/// Builds the launch request of the group's members from its launch template and its tags.
+fn launch_configuration(group: &ScalingGroup) -> Option<&String> {
+    group
+        .labels
+        .get(CONFIGURATION)
+        .filter(|name| !name.is_empty())
+}
+
+/// Returns the id of the group's launch template. A launch configuration takes its place.
+fn launch_template(group: &ScalingGroup) -> Option<&String> {
+    group
+        .labels
+        .get(TEMPLATE)
+        .filter(|_| launch_configuration(group).is_none())
+}
+
+/// Returns whether its members' settings come from this endpoint, and not from `cloudctl`.
+fn has_source(group: &ScalingGroup) -> bool {
+    launch_configuration(group)
+        .or(launch_template(group))
+        .is_some()
+}
+
+/// Builds the launch request of the group's members from their source and the group's tags.
 async fn member_launch(
     call: &Call<'_>,
     group: &ScalingGroup,
 ) -> Result<v1::LaunchInstancesRequest> {
     let labels = &group.labels;
-    let id = labels
-        .get(TEMPLATE)
-        .ok_or_else(|| Fault::unsupported("The group needs a LaunchTemplate for this"))?;
-    let source = template::get(call, id).await?;
-    let version = labels.get(VERSION).map(String::as_str);
-    let (mut values, template_tags) = template::data(call, &source, version).await?;
+    let (mut values, template_tags) = match (launch_configuration(group), launch_template(group)) {
+        (Some(name), _) => (
+            configuration::launch_values(call, name).await?,
+            Labels::new(),
+        ),
+        (_, Some(id)) => {
+            let version = labels.get(VERSION).map(String::as_str);
+            template::data(call, &template::get(call, id).await?, version).await?
+        }
+        _ => {
+            return Err(Fault::unsupported(
+                "The group needs a LaunchTemplate for this",
+            ));
+        }
+    };
     // The group places its members, and must be able to delete them.
     values.retain(|name, _| {
         !["SubnetId", "AvailabilityZone", "DisableApiTermination"]
@@ -140,13 +175,39 @@ async fn member_launch(
         .filter(|(key, _)| tags::is_tag(key) && !labels.contains_key(&unpropagated(key)));
     request.labels.extend(
         tags.chain(template_tags)
+            .chain(balancing::member_labels(group))
             .chain([("aws:autoscaling:groupName".to_owned(), name(group))]),
     );
     Ok(request)
 }
 
+/// Returns the labels that record the request's launch template or launch configuration.
+async fn read_source(call: &Call<'_>, group: &ScalingGroup) -> Result<Labels> {
+    let params = &call.params;
+    let source = template::named(call, &params.below("LaunchTemplate")).await?;
+    Ok(match (source, params.text("LaunchConfigurationName")) {
+        (None, None) => Labels::new(),
+        (Some(_), Some(_)) => {
+            return Err(Fault::combination(
+                "A group has a launch template or a launch configuration",
+            ));
+        }
+        (None, name) => tags::attributes(&[(CONFIGURATION, name), (STALE, Some(""))]),
+        (Some(source), None) => tags::attributes(&[
+            (TEMPLATE, Some(&source.id)),
+            (TEMPLATE_NAME, Some(&template::name(&source))),
+            (
+                VERSION,
+                params.text("LaunchTemplate.Version").or(Some("$Default")),
+            ),
+            (CONFIGURATION, launch_configuration(group).map(|_| "")),
+            (STALE, Some("")),
+        ]),
+    })
+}
+
 /// Reads the settings that a creation and an update share, and adds their labels to `group`. The
-/// result has a template only if the launch template or the places are given.
+/// result has a template only if its source or the places are given.
 async fn read_settings(
     call: &Call<'_>,
     group: &mut ScalingGroup,
@@ -154,21 +215,14 @@ async fn read_settings(
     let params = &call.params;
     params.allow_only(FIXED)?;
 
-    // Record the grace period and the launch template as the client gave them.
     let grace = params.number::<u32>("HealthCheckGracePeriod")?;
-    let mut labels =
-        tags::attributes(&[(GRACE, grace.map(|seconds| seconds.to_string()).as_deref())]);
-    let source = template::named(call, &params.below("LaunchTemplate")).await?;
-    if let Some(source) = &source {
-        let version = params.text("LaunchTemplate.Version").or(Some("$Default"));
-        labels.extend(tags::attributes(&[
-            (TEMPLATE, Some(&source.id)),
-            (TEMPLATE_NAME, Some(&template::name(source))),
-            (VERSION, version),
-            (STALE, Some("")),
-        ]));
-    }
-
+    let mut labels = read_source(call, group).await?;
+    let has_new_source = !labels.is_empty();
+    labels.extend(tags::attributes(&[(
+        GRACE,
+        grace.map(|seconds| seconds.to_string()).as_deref(),
+    )]));
+    labels.extend(balancing::read_health_check(call)?);
     // The places are subnets if there are any, and otherwise zones.
     let zones = Zones::load(call).await?;
     let zone_names = params.list("AvailabilityZones.member");
@@ -192,7 +246,12 @@ async fn read_settings(
             .map(|seconds| seconds.saturating_add(BOOT_SECONDS).min(GRACE_SECONDS_MAX)),
         ..Default::default()
     };
-    let places = places?;
+    let mut places = places?;
+    // A member takes the first place that fits its host, and the first default subnet fits all.
+    if subnet_ids.is_some() && zones.settings.default_subnet_per_zone.is_some() {
+        let default = vpc::default(call).await?;
+        places.sort_by_key(|subnet| digits(subnet) == digits(&default));
+    }
     let desired = params.number("DesiredCapacity")?;
     call.check_all_read()?;
 
@@ -202,7 +261,7 @@ async fn read_settings(
     }
     group.labels.extend(labels.clone());
     let mut request = v1::UpdateScalingGroupRequest::default();
-    if source.is_some() || !places.is_empty() {
+    if has_new_source || !places.is_empty() {
         request = template_update(call, group).await?;
     }
     if !places.is_empty() {
@@ -265,6 +324,9 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         given_name,
         &mut group.labels,
     )?;
+    group
+        .labels
+        .extend(balancing::read_target_groups(call).await?);
     let settings = read_settings(call, &mut group).await?;
     let mut policy = settings.policy.unwrap_or_default();
     for (name, is_given) in [
@@ -295,6 +357,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         .await
         .recode("NAME_TAKEN", "AlreadyExists")
         .recode("LIMIT_REACHED", "LimitExceeded")?;
+    balancing::follow(call, None).await?;
     Ok(Xml::Absent)
 }
 
@@ -302,6 +365,7 @@ pub async fn update(call: &Call<'_>) -> Result<Xml> {
     let mut group = requested(call).await?;
     let request = read_settings(call, &mut group).await?;
     call.change(request).await?;
+    balancing::follow(call, None).await?;
     Ok(Xml::Absent)
 }
 
@@ -309,7 +373,7 @@ pub async fn update(call: &Call<'_>) -> Result<Xml> {
 pub async fn follow(call: &Call<'_>, template: &v1::LaunchTemplate) -> Result<Vec<Fault>> {
     let mut faults = Vec::new();
     for group in groups(call).await? {
-        let uses_template = group.labels.get(TEMPLATE) == Some(&template.id);
+        let uses_template = launch_template(&group) == Some(&template.id);
         let has_fixed_version = tags::parsed::<u32>(&group.labels, VERSION).is_some();
         if !uses_template || has_fixed_version {
             continue;
@@ -358,7 +422,7 @@ pub async fn tag(call: &Call<'_>) -> Result<Xml> {
         }
     }
     // Members get the tags through the template, so it is built again.
-    if group.labels.contains_key(TEMPLATE) {
+    if has_source(&group) {
         call.change(template_update(call, &group).await?).await?;
     }
     // Only the labels that were removed or changed are sent.

@@ -21,6 +21,28 @@ pub const SUBNETS: Listing = Listing::new(
 )
 .with_ids_and_tags("SubnetId", &SUBNET);
 
+/// Returns the zone letter whose default subnet this is.
+fn letter(subnet: &v1::Subnet) -> Option<&String> {
+    subnet
+        .labels
+        .get(zones::GIVEN)
+        .filter(|name| zones::is_letter(name))
+}
+
+/// Returns the default subnet of the zone with this name, if the project has one for each letter.
+pub async fn default_of_zone(call: &Call<'_>, zones: &Zones, name: &str) -> Result<Option<String>> {
+    if zones.settings.default_subnet_per_zone.is_none() {
+        return Ok(None);
+    }
+    let mut subnets = vpc::get(call, "default".to_owned())
+        .await?
+        .subnets
+        .into_iter();
+    let subnet =
+        subnets.find(|subnet| letter(subnet).is_some_and(|letter| zones.full_name(letter) == name));
+    Ok(subnet.map(|subnet| subnet.id))
+}
+
 fn show(call: &Call<'_>, subnet: &v1::Subnet, zones: &Zones, is_default: bool) -> Xml {
     zones.show(&subnet.labels, &subnet.zone).and(xml! {
         subnetId: &subnet.id,
@@ -31,7 +53,7 @@ fn show(call: &Call<'_>, subnet: &v1::Subnet, zones: &Zones, is_default: bool) -
         cidrBlock: &subnet.cidr,
         availableIpAddressCount: subnet.addresses_free,
         privateDnsNameOptionsOnLaunch: option::dns_names(),
-        defaultForAz: is_default && digits(&subnet.id) == digits(&subnet.network_id),
+        defaultForAz: is_default && (digits(&subnet.id) == digits(&subnet.network_id) || letter(subnet).is_some()),
         mapPublicIpOnLaunch: subnet.public_addresses,
         assignIpv6AddressOnCreation: subnet.public_ipv6,
         ipv6CidrBlockAssociationSet: EMPTY,

@@ -5,8 +5,10 @@ use nube_types::Labels;
 
 use super::volume::{self, Disk};
 use super::{ACTIONS, Work};
+use super::{prepared_interface, stored};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shortened};
+use crate::id::INTERFACE;
 use crate::id::{KINDS, Kind, VOLUME};
 use crate::listing::Listing;
 use crate::tags;
@@ -65,12 +67,17 @@ async fn targets(call: &Call<'_>) -> Result<Vec<(&'static str, String)>> {
         };
         let kind = kind.ok_or_else(unknown)?;
         let id = kind.parse(id)?;
-        targets.push(match *kind == VOLUME {
-            true if let Disk::Root(instance) = volume::find(call, &id).await? => {
-                ("root_disk", instance.id)
-            }
-            _ => (kind.native, id),
-        });
+        if *kind == VOLUME
+            && let Disk::Root(instance) = volume::find(call, &id).await?
+        {
+            targets.push(("root_disk", instance.id));
+        } else if *kind == INTERFACE
+            && let Some(prepared) = prepared_interface::find(call, &id).await?
+        {
+            targets.push((stored::NATIVE, prepared.record.id));
+        } else {
+            targets.push((kind.native, id));
+        }
     }
     match targets.is_empty() {
         true => Err(call.params.missing("ResourceId")),

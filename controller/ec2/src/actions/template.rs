@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use nube_proto::v1::{self, LaunchTemplate};
 use nube_types::Labels;
 
+use super::stored;
 use super::{launch, scaling};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shortened};
@@ -31,11 +32,14 @@ pub const VERSIONS: Listing = Listing::new(
 .with_small_pages();
 
 /// No real parameter has more parts. The API stores any names, so the recursion needs a limit.
-const DEPTH_MAX: usize = 8;
+pub const DEPTH_MAX: usize = 8;
 
 async fn templates(call: &Call<'_>) -> Result<Vec<LaunchTemplate>> {
-    call.read_all(v1::ListLaunchTemplatesRequest::default())
-        .await
+    let mut templates = call
+        .read_all(v1::ListLaunchTemplatesRequest::default())
+        .await?;
+    templates.retain(|template| !stored::is_stored(template));
+    Ok(templates)
 }
 
 pub fn name(template: &LaunchTemplate) -> String {

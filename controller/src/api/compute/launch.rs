@@ -177,7 +177,7 @@ pub fn check(
     let mut size = size(state, project, image, &request.instance_type)?;
     let volumes = volumes::check(state, caller, request, &mut size)?;
     let devices = devices::check(state, request, image, volumes.root)?;
-    let mut options = options(state, request, &size)?;
+    let mut options = options(state, request, &size, image)?;
     options.devices = (devices != image.devices()).then_some(devices);
     size.disk = options.disk.unwrap_or(size.disk);
     let mut placement = wanted_placement(request, &size, devices::driver(image, devices))?;
@@ -232,13 +232,13 @@ fn options(
     state: &State,
     request: &v1::LaunchInstancesRequest,
     size: &InstanceType,
+    image: &Image,
 ) -> Result<LaunchOptions, Status> {
     let disk = (request.disk_mib != 0).then_some(Mib(request.disk_mib));
-    if let Some(disk) = disk.filter(|disk| !(size.disk.0..=DISK_MIB_MAX).contains(&disk.0)) {
-        let min = size.disk;
-        let max = Mib(DISK_MIB_MAX);
-        let name = &size.name;
-        let rule = format!("{disk} is not {min} to {max}; {name} with this image needs {min}");
+    let min = resize::disk_min(state, size, image);
+    let max = Mib(DISK_MIB_MAX);
+    if let Some(disk) = disk.filter(|disk| !(min..=max).contains(disk)) {
+        let rule = format!("{disk} is not {min} to {max}; this image needs {min}");
         return Err(status::invalid("disk_mib", rule));
     }
     Ok(LaunchOptions {

@@ -261,6 +261,10 @@ fn update(
             .map(|launch| template(context, state, caller, launch, &request.places))
             .transpose()?,
         replaces_members: request.replace_members,
+        load_balancer: field::optional(request.load_balancer(), |name| {
+            Ok(resolve::load_balancer(state, project, name)?.id)
+        })?,
+        leaves_load_balancer: request.load_balancer.as_deref() == Some(""),
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     })))
 }

@@ -1,12 +1,14 @@
 //! The load balancer service.
 
+mod health;
+
 use nube_proto::v1;
 use nube_proto::v1::load_balancer_service_server::LoadBalancerService;
 use nube_state::command::UpdateLoadBalancer;
 use nube_state::command::{CreateLoadBalancer, SetTargetDraining};
 use nube_state::network::load_balancer;
+use nube_state::network::load_balancer::Listener;
 use nube_state::network::load_balancer::Options;
-use nube_state::network::load_balancer::{HealthCheck, Listener};
 use nube_state::network::security_group::Protocol;
 use nube_state::{Command, Kind, Outcome, State, label};
 use nube_types::LoadBalancerId;
@@ -14,7 +16,9 @@ use nube_types::limits::LISTENERS_PER_LOAD_BALANCER_MAX;
 use nube_types::{AddressId, ProjectId};
 use tonic::{Request, Response, Status};
 
+use self::health::{health_change, health_check, health_path, health_statuses};
 use crate::api::mutate::{self, Done, mutate};
+use crate::api::network::security_group;
 use crate::api::resolve;
 use crate::api::warning;
 use crate::auth;
@@ -24,12 +28,6 @@ use crate::wire::{Reply, convert, field, page, status};
 pub struct Service {
     pub context: SharedContext,
 }
-
-const INTERVAL_SECONDS_MAX: u32 = 300;
-const THRESHOLD_MAX: u32 = 10;
-const THRESHOLD_DEFAULT: u8 = 2;
-const INTERVAL_SECONDS_DEFAULT: u32 = 1;
-const PATH_BYTES_MAX: usize = 255;
 
 fn listener(message: &v1::Listener) -> Result<Listener, Status> {
     let protocol = match message.protocol.as_str() {
@@ -67,77 +65,6 @@ fn listeners(messages: &[v1::Listener]) -> Result<Vec<Listener>, Status> {
     Ok(listeners)
 }
 
-/// The fields of a health check that a request has set.
-struct HealthChange {
-    port: Option<u16>,
-    interval_ms: Option<u32>,
-    threshold: Option<u8>,
-}
-
-fn health_change(message: Option<&v1::HealthCheck>) -> Result<HealthChange, Status> {
-    let message = message.copied().unwrap_or_default();
-    let bounded = |field: &str, value: u32, default: u32, max: u32| match value {
-        0 => Ok(None),
-        value if value <= max => Ok(Some(value)),
-        _ => Err(status::invalid(
-            field,
-            format!("1 to {max}, or 0 for {default}"),
-        )),
-    };
-    let port = (message.port != 0)
-        .then(|| field::port("health_check.port", message.port))
-        .transpose()?;
-    let seconds = bounded(
-        "health_check.interval_seconds",
-        message.interval_seconds,
-        INTERVAL_SECONDS_DEFAULT,
-        INTERVAL_SECONDS_MAX,
-    )?;
-    let threshold = bounded(
-        "health_check.threshold",
-        message.threshold,
-        THRESHOLD_DEFAULT.into(),
-        THRESHOLD_MAX,
-    )?;
-    Ok(HealthChange {
-        port,
-        interval_ms: seconds.map(|seconds| seconds * 1_000),
-        threshold: threshold.and_then(|count| count.try_into().ok()),
-    })
-}
-
-/// Validates a health check, and fills in defaults. The default port is the first target port.
-fn health_check(
-    message: Option<&v1::HealthCheck>,
-    listeners: &[Listener],
-) -> Result<HealthCheck, Status> {
-    let change = health_change(message)?;
-    let first_port = listeners.first().map_or(1, |first| first.target_port);
-    Ok(HealthCheck {
-        port: change.port.unwrap_or(first_port),
-        interval_ms: change
-            .interval_ms
-            .unwrap_or(INTERVAL_SECONDS_DEFAULT * 1_000),
-        threshold: change.threshold.unwrap_or(THRESHOLD_DEFAULT),
-    })
-}
-
-/// The path becomes part of a request line, so it has no spaces or control characters.
-fn health_path(text: &str) -> Result<String, Status> {
-    let path = field::printable("health_path", text.trim(), PATH_BYTES_MAX)?;
-    if path.contains("://") || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let rule = format!(
-            "`{path}` is not a path such as /health; leave out the host, and write a space as %20"
-        );
-        return Err(status::invalid("health_path", rule));
-    }
-    Ok(if path.is_empty() || path.starts_with('/') {
-        path
-    } else {
-        format!("/{path}")
-    })
-}
-
 fn elastic_address(
     state: &State,
     project: ProjectId,
@@ -148,6 +75,56 @@ fn elastic_address(
     })
 }
 
+fn create(
+    state: &State,
+    project: ProjectId,
+    request: &v1::CreateLoadBalancerRequest,
+) -> Result<Command, Status> {
+    let name = field::host_name("name", &request.name)?;
+    let listeners = match request.without_listeners && request.listeners.is_empty() {
+        true => Vec::new(),
+        false => listeners(&request.listeners)?,
+    };
+    let health = health_change(request.health_check.as_ref())?;
+    let target_labels = field::labels("target_labels", &request.target_labels)?;
+    if target_labels.is_empty() {
+        let rule = "at least one: instances that carry all of them are targets";
+        return Err(status::invalid("target_labels", rule));
+    }
+    if request.public_address && !request.elastic_address.is_empty() {
+        let rule = "a load balancer has one public address; leave out `elastic_address`";
+        return Err(status::invalid("public_address", rule));
+    }
+    let subnet = field::optional(&request.subnet, |subnet| {
+        resolve::subnet(state, project, &request.network, subnet)
+    })?;
+    let network = match &subnet {
+        Some((network, _)) => *network,
+        None => resolve::network(state, project, &request.network)?.id,
+    };
+    Ok(Command::CreateLoadBalancer(CreateLoadBalancer {
+        project,
+        id: LoadBalancerId(rand::random()),
+        name,
+        network,
+        health_check: health_check(request.health_check.as_ref(), &listeners)?,
+        listeners,
+        target_labels,
+        elastic_address: elastic_address(state, project, &request.elastic_address)?,
+        options: Options {
+            health_path: health_path(&request.health_path)?,
+            keeps_client_address: request.keep_client_address,
+            applies_security_groups: request.apply_security_groups,
+            security_groups: security_group::groups(state, project, &request.security_groups)?,
+            health_statuses: health_statuses(&request.health_statuses)?,
+            health_timeout_s: health.timeout_s,
+            unhealthy_threshold: health.unhealthy_threshold,
+        },
+        subnet: subnet.map(|(_, subnet)| subnet.id),
+        allocates_address: request.public_address,
+    }))
+}
+
 fn update(
     state: &State,
     project: ProjectId,
@@ -155,12 +132,18 @@ fn update(
 ) -> Result<Command, Status> {
     let health = health_change(request.health_check.as_ref())?;
     let target_labels = field::labels("target_labels", &request.target_labels)?;
+    let listeners = match request.listeners.as_slice() {
+        [] => request.remove_listeners.then(Vec::new),
+        messages => Some(listeners(messages)?),
+    };
+    let security_groups = match request.security_groups.as_slice() {
+        [] => request.remove_security_groups.then(Vec::new),
+        references => Some(security_group::groups(state, project, references)?),
+    };
     Ok(Command::UpdateLoadBalancer(Box::new(UpdateLoadBalancer {
         project,
         id: resolve::load_balancer(state, project, &request.load_balancer)?.id,
-        listeners: (!request.listeners.is_empty())
-            .then(|| listeners(&request.listeners))
-            .transpose()?,
+        listeners,
         target_labels: Some(target_labels).filter(|labels| !labels.is_empty()),
         health_port: health.port,
         health_interval_ms: health.interval_ms,
@@ -174,6 +157,15 @@ fn update(
         applies_security_groups: request.apply_security_groups,
         elastic_address: elastic_address(state, project, request.elastic_address())?,
         frees_address: request.elastic_address.as_deref() == Some(""),
+        security_groups,
+        health_statuses: request
+            .health_statuses
+            .as_deref()
+            .map(health_statuses)
+            .transpose()?,
+        health_timeout_s: health.timeout_s,
+        unhealthy_threshold: health.unhealthy_threshold,
+        if_revision: (request.if_revision != 0).then_some(request.if_revision),
     })))
 }
 
@@ -192,35 +184,8 @@ impl LoadBalancerService for Service {
     ) -> Reply<v1::LoadBalancer> {
         let (permit, change) = mutate::take(request)?;
         let change = change.reviewed_by(|_, applied| warning::review_load_balancer(applied));
-        let name = field::host_name("name", &change.name)?;
-        let options = Options {
-            health_path: health_path(&change.health_path)?,
-            keeps_client_address: change.keep_client_address,
-            applies_security_groups: change.apply_security_groups,
-        };
-        let listeners = listeners(&change.listeners)?;
-        let health_check = health_check(change.health_check.as_ref(), &listeners)?;
-        let target_labels = field::labels("target_labels", &change.target_labels)?;
-        if target_labels.is_empty() {
-            let rule = "at least one: instances that carry all of them are targets";
-            return Err(status::invalid("target_labels", rule));
-        }
-        let project = permit.project;
-        let create = |state: &State| {
-            let elastic_address = elastic_address(state, project, &change.elastic_address)?;
-            Ok(Command::CreateLoadBalancer(CreateLoadBalancer {
-                project,
-                id: LoadBalancerId(rand::random()),
-                name: name.clone(),
-                network: resolve::network(state, project, &change.network)?.id,
-                listeners: listeners.clone(),
-                target_labels: target_labels.clone(),
-                health_check,
-                elastic_address,
-                options: options.clone(),
-            }))
-        };
-        changed_balancer(&mutate(&self.context, &change, &permit, create).await?)
+        let command = |state: &State| create(state, permit.project, &change);
+        changed_balancer(&mutate(&self.context, &change, &permit, command).await?)
     }
 
     async fn update_load_balancer(
@@ -361,6 +326,7 @@ mod test {
                 port,
                 interval_seconds,
                 threshold,
+                ..Default::default()
             };
             let error = health_check(Some(&message), &listening).expect_err(field);
             assert!(error.message().starts_with(field), "{error}");

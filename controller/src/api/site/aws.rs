@@ -35,6 +35,7 @@ fn show(state: &State) -> Response<v1::AwsSettings> {
         images: settings.images,
         lists_zone_aliases: settings.lists_zone_aliases,
         public_default_subnets: settings.public_default_subnets,
+        default_subnet_per_zone: settings.default_subnet_per_zone,
         public_domain: settings.public_domain,
     })
 }
@@ -90,6 +91,30 @@ fn image_target(state: &State, project: ProjectId, reference: &str) -> Result<St
     })
 }
 
+/// Refuses an alias that no lookup could use, or that would answer the lookups of every image.
+fn check_image_alias(alias: &str) -> Result<(), Status> {
+    /// AWS's old and new ids have these numbers of digits. Nube's own have 16.
+    const AMI_ID_DIGITS: [usize; 2] = [8, 17];
+    let is_hex = |digits: &str| {
+        digits
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    let rule = match alias
+        .strip_prefix("ami-")
+        .filter(|digits| is_hex(&digits.to_ascii_lowercase()))
+    {
+        Some(digits) if !is_hex(digits) || !AMI_ID_DIGITS.contains(&digits.len()) => {
+            "is no AMI id of AWS, which has 8 or 17 hexadecimal digits in lower case"
+        }
+        _ if !alias.contains(char::is_alphanumeric) => {
+            "names no image; give an SSM path, an AMI id, or a name such as `debian-12-*`"
+        }
+        _ => return Ok(()),
+    };
+    Err(status::invalid("images", format!("`{alias}` {rule}")))
+}
+
 /// Validates the requested aliases and domain, and builds the command that stores them.
 fn command(
     state: &State,
@@ -117,12 +142,7 @@ fn command(
         Ok(resolve::project(state, named)?.id.to_string())
     })?;
     let images = aliases("images", &requested.images, |alias, named| {
-        if !alias.starts_with('/') {
-            return Err(status::invalid(
-                "images",
-                format!("`{alias}` must be an SSM path, which starts with /"),
-            ));
-        }
+        check_image_alias(alias)?;
         image_target(state, project, named)
     })?;
     let domain = requested
@@ -144,6 +164,7 @@ fn command(
             .lists_zone_aliases
             .or_else(|| sets_first_aliases.then(|| !zones_are_in_use(state))),
         public_default_subnets: requested.public_default_subnets,
+        default_subnet_per_zone: requested.default_subnet_per_zone,
         public_domain: domain,
     }))
 }

@@ -280,17 +280,34 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
         health_path: balancer.options.health_path.clone(),
         keep_client_address: balancer.options.keeps_client_address,
         apply_security_groups: balancer.options.applies_security_groups,
+        security_group_ids: balancer
+            .options
+            .security_groups
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        health_statuses: status_list(&balancer.options.health_statuses),
         target_labels: balancer.target_labels.clone(),
         health_check: Some(v1::HealthCheck {
             port: check.port.into(),
             interval_seconds: check.interval_ms / 1_000,
             threshold: check.threshold.into(),
+            timeout_seconds: balancer.options.health_timeout_s.map_or(0, u32::from),
+            unhealthy_threshold: balancer.options.unhealthy_threshold.map_or(0, u32::from),
         }),
         targets: targets.iter().map(|view| target(state, view)).collect(),
         created_at_ms: balancer.created_at.0,
         revision: balancer.revision,
         labels: labels(state, Kind::LoadBalancer, balancer.id.0),
     }
+}
+
+fn status_list(ranges: &[(u16, u16)]) -> String {
+    let text = |(first, last): &(u16, u16)| match first == last {
+        true => first.to_string(),
+        false => format!("{first}-{last}"),
+    };
+    Vec::from_iter(ranges.iter().map(text)).join(",")
 }
 
 fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {

@@ -6,7 +6,7 @@
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
 //! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks; the uplink, exposed ports and bandwidth limits; NAT gateways, ACLs, prefix lists, launch templates, settings for AWS tools, instances' behavior, volumes of a launch, and backups of unused volumes; sleep |
-//! | 3 | hardware version 3, types without nesting, and imports that keep their interface's name; what ends with a role or a password; reset of one-time codes; ACME bindings and postponed orders; metered streams; sleep prices of new container types; approval of buyers at a change of the seller; last admins; notices of withdrawn images; members that wait out a limit; networks that restrict DNS; a sleep until woken that lasts through a cold move or a restart; restores in place, the recovery of a host, long leases and displaced disks; rebuilds of root volumes; backups from dirty bitmaps, every 5 minutes and with retention periods; damaged files; problems, impaired hosts and the heartbeat URL; maintenance; start priorities; scheduled cluster backups; changes of a member's address; closures of projects; the list of payments; child projects; sleep at a hard limit; published names; options, updates and fixed edges of load balancers; ready ports, and the replacement of all members |
+//! | 3 | hardware version 3, types without nesting, and imports that keep their interface's name; what ends with a role or a password; reset of one-time codes; ACME bindings and postponed orders; metered streams; sleep prices of new container types; approval of buyers at a change of the seller; last admins; notices of withdrawn images; members that wait out a limit; networks that restrict DNS; a sleep until woken that lasts through a cold move or a restart; restores in place, the recovery of a host, long leases and displaced disks; rebuilds of root volumes; backups from dirty bitmaps, every 5 minutes and with retention periods; damaged files; problems, impaired hosts and the heartbeat URL; maintenance; start priorities; scheduled cluster backups; changes of a member's address; closures of projects; the list of payments; child projects; sleep at a hard limit; published names; options, updates and fixed edges of load balancers; ready ports, and the replacement of all members; load balancers with security groups or without listeners; a change of a group's load balancer; disks below their type's size; default subnets in each zone |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -155,10 +155,18 @@ fn has_fields_of_version_3(command: &Command) -> bool {
             let new = adopt.new.as_ref();
             new.is_some_and(|new| new.root.is_some() || has_new_options(&new.launch))
         }
-        Command::CreateLoadBalancer(balancer) => !balancer.options.is_default(),
+        Command::CreateLoadBalancer(balancer) => {
+            !balancer.options.is_default()
+                || balancer.subnet.is_some()
+                || balancer.allocates_address
+        }
+        Command::UpdateAwsSettings(settings) => settings.default_subnet_per_zone.is_some(),
         Command::CreateScalingGroup(group) => group.policy.ready_port.is_some(),
         Command::UpdateScalingGroup(update) => {
-            update.policy.ready_port.is_some() || update.replaces_members
+            update.policy.ready_port.is_some()
+                || update.replaces_members
+                || update.load_balancer.is_some()
+                || update.leaves_load_balancer
         }
         Command::CreateProject(project) => project.quota.is_some_and(|quota| quota.names.is_some()),
         Command::OnboardProject(onboarding) => onboarding

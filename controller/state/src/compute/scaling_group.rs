@@ -316,7 +316,7 @@ pub struct GroupMember {
     /// When it entered the phase.
     #[n(4)]
     pub since: TimestampMs,
-    /// When its last move ended. It then has the grace time again.
+    /// When its last move ended, or its group got a load balancer. It then has the grace time again.
     #[n(5)]
     pub moved_at: Option<TimestampMs>,
     /// Its guest has accepted a connection on the ready port.

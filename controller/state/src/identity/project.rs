@@ -304,6 +304,7 @@ pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outco
         closure: None,
     };
     put(state, project);
+    crate::site::aws::default_subnet::add_missing(state, command.id);
     Ok(Outcome::Project(command.id))
 }
 

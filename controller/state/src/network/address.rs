@@ -15,8 +15,8 @@ use crate::state::State;
 use crate::table::Record;
 
 pub(crate) use change::{
-    allocate, allocate_at_launch, associate, disassociate, forget_balancer, forget_instance,
-    listen, must_be_free, release,
+    allocate, allocate_at_launch, allocate_ephemeral, associate, disassociate, forget_balancer,
+    forget_instance, listen, must_be_free, release,
 };
 pub(crate) use pool::{add, check_range, remove};
 pub use pool::{held, pool_of};
@@ -83,7 +83,7 @@ pub struct Address {
     /// Log index of the last change.
     #[n(6)]
     pub revision: u64,
-    /// It was allocated by the launch of its target, and is released when it leaves that.
+    /// It was allocated together with its target, and is released when it leaves that.
     #[cbor(n(7), skip_if = "std::ops::Not::not")]
     pub ephemeral: bool,
 }

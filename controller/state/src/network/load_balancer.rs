@@ -1,5 +1,6 @@
 //! Load balancers: their listeners, targets and target health.
 
+mod access;
 mod change;
 pub(crate) mod command;
 pub mod edge;
@@ -7,6 +8,7 @@ mod health;
 mod update;
 
 use minicbor::{Decode, Encode};
+use nube_types::SecurityGroupId;
 use nube_types::limits::TARGETS_PER_LOAD_BALANCER_MAX;
 use nube_types::{
     InstanceId, Labels, LoadBalancerId, Name, NetworkId, NodeId, ProjectId, TimestampMs,
@@ -15,6 +17,7 @@ use nube_types::{
 use crate::compute::instance::{DesiredState, Instance, InstanceState};
 use crate::network::network;
 use crate::network::security_group::Protocol;
+use crate::network::security_group::{self, SecurityGroup};
 use crate::outcome::Kind;
 use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
@@ -64,6 +67,17 @@ pub struct Options {
     pub keeps_client_address: bool,
     #[n(2)]
     pub applies_security_groups: bool,
+    /// If there are any, they filter the clients, and [`access`] decides on the targets.
+    #[cbor(n(3), skip_if = "Vec::is_empty")]
+    pub security_groups: Vec<SecurityGroupId>,
+    /// Ranges of the HTTP statuses that pass the health check. Without any, 200 to 399 pass.
+    #[cbor(n(4), skip_if = "Vec::is_empty")]
+    pub health_statuses: Vec<(u16, u16)>,
+    #[n(5)]
+    pub health_timeout_s: Option<u8>,
+    /// If it is set, the health check's own threshold counts only successes.
+    #[n(6)]
+    pub unhealthy_threshold: Option<u8>,
 }
 
 impl Options {
@@ -91,7 +105,7 @@ pub struct LoadBalancer {
     /// IPv4 address in `network`, allocated and released like an instance's.
     #[n(4)]
     pub address: u32,
-    /// There is at least one.
+    /// Hosts do not know a load balancer that has none.
     #[n(5)]
     pub listeners: Vec<Listener>,
     /// Undeleted instances in the network with all of these labels are targets.
@@ -117,7 +131,10 @@ pub struct LoadBalancer {
 owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name, refers: references);
 
 fn references(balancer: &LoadBalancer) -> Vec<Reference> {
-    vec![OnDelete::Blocks.reference_to(Kind::Network, balancer.network.0)]
+    let groups = balancer.options.security_groups.iter();
+    let groups = groups.map(|id| OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0));
+    let network = OnDelete::Blocks.reference_to(Kind::Network, balancer.network.0);
+    std::iter::once(network).chain(groups).collect()
 }
 
 /// A target's health, as reported by its host.
@@ -150,6 +167,8 @@ pub struct TargetView {
     pub state: &'static str,
     /// Whether it gets new connections.
     pub takes_new: bool,
+    /// Security groups keep the load balancer from it, so its open connections end too.
+    pub is_blocked: bool,
     /// Human-readable reason for the state.
     pub reason: String,
 }
@@ -216,7 +235,11 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     let healthy = verdict.is_some_and(|verdict| verdict.healthy);
     let node = state.nodes.get(&instance.node);
     let draining = balancer.draining.contains(&instance.id);
-    let obstacle = if instance.state != InstanceState::Running {
+    let blocking_rule = access::why_blocked(state, balancer, instance);
+    let is_blocked = blocking_rule.is_some();
+    let obstacle = if is_blocked {
+        blocking_rule
+    } else if instance.state != InstanceState::Running {
         Some(format!("it is {}", instance.state.word()))
     } else if node.is_none_or(|node| !node.reachable) {
         Some("its host does not answer".to_owned())
@@ -236,6 +259,7 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
         instance: instance.id,
         state: target_state,
         takes_new: healthy && obstacle.is_none() && !draining,
+        is_blocked,
         reason,
     }
 }
@@ -260,4 +284,11 @@ pub fn announcer(state: &State, balancer: &LoadBalancer) -> Option<NodeId> {
         }
     }
     healthy.or(any)
+}
+
+/// Returns the load balancer's own security groups.
+pub fn security_groups(state: &State, balancer: &LoadBalancer) -> Vec<SecurityGroup> {
+    let ids = balancer.options.security_groups.iter();
+    ids.filter_map(|id| security_group::find(state, balancer.project, *id))
+        .collect()
 }

@@ -1,5 +1,7 @@
 //! The operator's settings for AWS tools. An alias may outlive its target.
 
+pub mod default_subnet;
+
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
@@ -24,6 +26,8 @@ pub struct AwsSettings {
     pub public_default_subnets: Option<bool>,
     #[n(5)]
     pub public_domain: Option<String>,
+    #[n(6)]
+    pub default_subnet_per_zone: Option<bool>,
 }
 
 impl Record for AwsSettings {
@@ -65,7 +69,15 @@ pub(crate) fn update(state: &mut State, change: &AwsSettings) -> Result<Outcome,
         .or(settings.public_default_subnets);
     settings.lists_zone_aliases = change.lists_zone_aliases.or(settings.lists_zone_aliases);
     settings.public_domain = change.public_domain.clone().or(settings.public_domain);
+    settings.default_subnet_per_zone = change
+        .default_subnet_per_zone
+        .or(settings.default_subnet_per_zone);
     state.aws.put(settings);
+    if change.default_subnet_per_zone == Some(true) {
+        for project in Vec::from_iter(state.projects.iter().map(|project| project.id)) {
+            default_subnet::add_missing(state, project);
+        }
+    }
     Ok(Outcome::Done)
 }
 
@@ -83,6 +95,7 @@ fn set_default_subnets_public(state: &mut State, is_public: bool) -> Result<(), 
             network.public_addresses = is_public;
             network.revision = index;
         });
+        default_subnet::set_public(state, id, is_public);
     }
     Ok(())
 }

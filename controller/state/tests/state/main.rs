@@ -18,6 +18,7 @@ mod storage;
 mod tenancy;
 mod tools;
 mod trust;
+mod tutorials;
 mod upgrade;
 mod upkeep;
 mod uplink;

@@ -102,22 +102,7 @@ fn issued() -> CheckResult {
 }
 
 fn update(change: impl FnOnce(&mut UpdateLoadBalancer)) -> Command {
-    let mut command = UpdateLoadBalancer {
-        project: PROJECT,
-        id: BALANCER,
-        listeners: None,
-        target_labels: None,
-        health_port: None,
-        health_interval_ms: None,
-        health_threshold: None,
-        health_path: None,
-        keeps_client_address: None,
-        applies_security_groups: None,
-        elastic_address: None,
-        frees_address: false,
-    };
-    change(&mut command);
-    Command::UpdateLoadBalancer(Box::new(command))
+    networks::update_balancer(BALANCER, change)
 }
 
 fn create_balancer() -> Command {

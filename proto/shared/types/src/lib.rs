@@ -10,6 +10,7 @@ pub mod digest;
 pub mod email;
 pub mod hardware;
 pub mod hostname;
+pub mod http_status;
 pub mod id;
 pub mod key;
 pub mod label;

@@ -1,6 +1,7 @@
 //! Calls every API method with every identity and every kind of invalid value. Each invalid call
 //! must return a typed error and change nothing. A method without a row here fails the test.
 
+mod json;
 mod repeat;
 
 use std::collections::BTreeMap;
@@ -345,6 +346,8 @@ fn every_method_refuses_every_wrong_identity_and_every_bad_value() -> anyhow::Re
     let identities = runtime().block_on(identity_table(&world, &methods))?;
     let values = runtime().block_on(value_table(&world, &methods))?;
     let probes = runtime().block_on(foreign_table(&world, &methods))?;
+    runtime().block_on(json::permission_table(&world, &methods))?;
+    runtime().block_on(json::bad_requests(&world))?;
     world.agent.resume()?;
     let repeated = runtime().block_on(repeat::repeat_table(&world.cloud, &methods))?;
     world.cloud.certify_operator()?;

@@ -111,7 +111,7 @@ const RARE: [(&str, Action); 26] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 20] = [
+const ONCE: [Once; 21] = [
     ("teach", classes::teach),
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
@@ -131,6 +131,7 @@ const ONCE: [Once; 20] = [
     ("power_off", options::power_off),
     ("fail_over", restores::fail_over),
     ("grow_group", aws::grow_group),
+    ("balance", aws::balance),
     ("disturb_flows", flows::disturb),
 ];
 const STEPS_BETWEEN_ONCE: usize = 3;

@@ -83,5 +83,7 @@ fn update(random: &mut StdRng, group: &ScalingGroup) -> Command {
         if_revision: random.random_bool(0.2).then_some(group.revision),
         template: None,
         replaces_members: random.random_bool(0.1),
+        load_balancer: None,
+        leaves_load_balancer: random.random_bool(0.1),
     }))
 }

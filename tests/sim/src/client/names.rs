@@ -5,6 +5,7 @@ use nube_state::network::load_balancer::{self, HealthCheck, Listener};
 use nube_state::network::proxy::{self, Account, Certificate, Registration, Settings};
 use nube_state::network::published_name::check::{CheckResult, RecordNameCheck};
 use nube_state::network::published_name::{self, Choice, PublishName};
+use nube_state::network::security_group;
 use nube_state::network::security_group::Protocol;
 use nube_state::{AddressTarget, Command, Kind, Network, State};
 use nube_types::ProjectId;
@@ -77,12 +78,23 @@ fn update_balancer(
     project: ProjectId,
     id: LoadBalancerId,
 ) -> Command {
+    let group = security_group::of_project(state, project)
+        .choose(random)
+        .map(|group| group.id);
     Command::UpdateLoadBalancer(Box::new(UpdateLoadBalancer {
+        security_groups: Some(Vec::from_iter(group.filter(|_| random.random_bool(0.3)))),
+        health_statuses: Some(vec![(200, 200)]),
+        health_timeout_s: Some(3),
+        unhealthy_threshold: Some(2),
+        if_revision: None,
         project,
         id,
         listeners: random
             .random_bool(0.3)
-            .then(|| listeners(random.random_range(80..82))),
+            .then(|| match random.random_range(79..82) {
+                79 => Vec::new(),
+                port => listeners(port),
+            }),
         target_labels: random
             .random_bool(0.3)
             .then(|| labels(if random.random() { "b" } else { "c" })),
@@ -152,6 +164,8 @@ fn labels(value: &str) -> Labels {
 
 fn create_balancer(random: &mut StdRng, network: &Network, fresh: &str) -> Command {
     Command::CreateLoadBalancer(CreateLoadBalancer {
+        subnet: None,
+        allocates_address: random.random_bool(0.3),
         project: network.project,
         id: LoadBalancerId(random.random()),
         name: name(fresh),

@@ -33,6 +33,16 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network, fresh: &str) 
         }),
         _ => Command::UpdateAwsSettings(AwsSettings {
             public_default_subnets: Some(random.random_bool(0.3)),
+            default_subnet_per_zone: Some(random.random_bool(0.3)),
+            zones: ["a", "b"]
+                .into_iter()
+                .filter_map(|letter| {
+                    Some((
+                        letter.to_owned(),
+                        state.hosts().choose(random)?.facts.zone.clone(),
+                    ))
+                })
+                .collect(),
             ..AwsSettings::default()
         }),
     })

@@ -150,7 +150,7 @@ pub struct Template {
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     pub instance_type: Option<String>,
 
-    /// Disk size, such as 20G or 1.5T; a bare number is GiB. Default and minimum: the type's.
+    /// Disk size, such as 20G or 1.5T; a bare number is GiB. The default is the type's.
     #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
     pub disk: Option<u64>,
 

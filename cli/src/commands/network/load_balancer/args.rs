@@ -27,7 +27,7 @@ pub enum LoadBalancer {
     Drain(Target),
     /// Send new connections to a drained instance again.
     Undrain(Target),
-    /// Delete a load balancer. Its elastic address stays allocated.
+    /// Delete a load balancer. An elastic address that you gave it stays allocated.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -112,8 +112,16 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10))]
     pub health_threshold: Option<u32>,
 
-    /// Check with an HTTP GET of this path, which must give a status from 200 to 399; '' only
-    /// connects.
+    /// Consecutive failed checks that make a target unhealthy, 1 to 10. Default: --health-threshold.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10))]
+    pub unhealthy_threshold: Option<u32>,
+    /// Time limit of one health check, 1 to 120. [default: 5]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=120))]
+    pub health_timeout: Option<u32>,
+    /// HTTP statuses that pass the check of --health-path, such as 200,301-302. [default: 200-399]
+    #[arg(long, value_name = "STATUSES")]
+    pub health_status: Option<String>,
+    /// Check with an HTTP GET of this path; '' only connects.
     #[arg(long, value_name = "PATH")]
     pub health_path: Option<String>,
 
@@ -124,6 +132,10 @@ pub struct Options {
     /// Apply the targets' security groups to the client's address. Otherwise every client passes.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub apply_security_groups: Option<bool>,
+    /// Give the load balancer a security group of its own, which decides on the clients; repeat for
+    /// several, or give '' for none. The targets' groups must then allow the load balancer.
+    #[arg(long = "security-group", value_name = "GROUP", add = complete::names("security_group"))]
+    pub security_groups: Vec<String>,
 }
 
 /// One target of one load balancer.

@@ -26,12 +26,15 @@ pub enum Aws {
     #[command(after_help = "Examples:
   cloudctl aws alias zone eu-west-1a rack-1
   cloudctl aws alias owner amazon default
-  cloudctl aws alias image /aws/service/debian/release/12/latest/amd64 debian-12")]
+  cloudctl aws alias image /aws/service/debian/release/12/latest/amd64 debian-12
+  cloudctl aws alias image ami-0123456789abcdef0 debian-12
+  cloudctl aws alias image 'Rocky-9-EC2-Base-*' rocky-9")]
     Alias {
         /// What the alias stands for. For types, use `cloudctl type alias`.
         #[arg(value_enum, requires = "alias")]
         kind: Option<AliasKind>,
-        /// A zone's name or its letter in every region, an image owner, or an SSM parameter.
+        /// A zone's name or its letter in every region; an image owner; or an SSM parameter, an AMI's
+        /// id, its name, or a pattern of names with * and ?.
         alias: Option<String>,
         /// The zone, the project whose public images it selects, or the image.
         target: Option<String>,
@@ -50,13 +53,13 @@ pub enum AliasKind {
 
 /// Prepare the cluster for AWS tools. Needs the cluster admin role, and is safe to repeat.
 ///
-/// Adds the missing aliases of common types, of the zones a, b and c, and of image owners, and lets
-/// every project's default subnet give public addresses.
+/// Adds the missing aliases of common types, of the zones a, b and c, of image owners and of the
+/// usual lookups of Ubuntu, Debian and Amazon Linux, and lets every project's default subnet give public addresses.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: cloudctl aws prepare --image debian-12")]
 pub struct Prepare {
-    /// The image for tools that ask SSM for Amazon Linux. Default: the newest published VM image of
-    /// the current project.
+    /// The image for tools that look up Ubuntu, Debian or Amazon Linux. Default: the current
+    /// project's newest published VM image of that system, or else of any.
     #[arg(long, add = crate::complete::names("image"))]
     pub image: Option<String>,
     /// Whether default subnets give each new instance a public address, which is billed. Default: as
@@ -67,6 +70,10 @@ pub struct Prepare {
     /// zone came from that list. Default: as before, and at first true unless zones are in use.
     #[arg(long, value_name = "BOOL")]
     pub list_zone_aliases: Option<bool>,
+    /// Whether each project's default network gets a subnet for each zone letter, as at AWS. A script
+    /// that expects one default subnet then finds several. Default: as before, and at first false.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub subnet_per_zone: Option<bool>,
     /// Show public DNS names as ec2-A-B-C-D.DOMAIN, which your DNS server must resolve.
     #[arg(long, value_name = "DOMAIN")]
     pub public_domain: Option<String>,
@@ -78,8 +85,9 @@ pub struct Access {
     /// Role in the project. Default: that of your key, or member for a cluster admin.
     #[arg(long, value_enum)]
     pub role: Option<Role>,
-    /// Redirect only EC2, STS, SSM and Auto Scaling, and keep trusting the system's certificates, so
-    /// that other services stay reachable with their own credentials. Unset AWS_ENDPOINT_URL.
+    /// Redirect only EC2, STS, SSM, Auto Scaling and ELBv2, and keep trusting the system's
+    /// certificates. Requests for other services go to AWS, and need credentials of their own. Unset
+    /// AWS_ENDPOINT_URL.
     #[arg(long)]
     pub per_service: bool,
 }

@@ -1,5 +1,7 @@
 //! `aws prepare` and `aws alias`: the operator's settings for AWS tools.
 
+mod images;
+
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::escape;
@@ -24,11 +26,6 @@ const SIZES: &[&str] = &["xlarge", "large", "medium", "small", "micro", "nano"];
 const LARGE: &[&str] = &["xlarge", "large"];
 /// The alias `amazon`, and the accounts of Amazon, Canonical and Debian.
 const OWNERS: [&str; 4] = ["amazon", "137112412989", "099720109477", "136693071363"];
-/// The SSM parameters through which tools look up the current Amazon Linux image.
-const PARAMETERS: [&str; 2] = [
-    "al2023-ami-kernel-default-x86_64",
-    "amzn2-ami-hvm-x86_64-gp2",
-];
 /// Most configurations expect three zones, so a smaller cluster's zones get several letters.
 const ZONE_LETTERS_MIN: usize = 3;
 
@@ -63,6 +60,9 @@ fn show(app: &App, settings: &AwsSettings) -> Result<()> {
         true => "default subnets give public addresses, which are billed\n",
         false => "default subnets give no public addresses\n",
     };
+    if settings.default_subnet_per_zone() {
+        text += "default networks have a subnet for each zone letter\n";
+    }
     if !settings.zones.is_empty() && !settings.lists_zone_aliases() {
         text += "zone aliases work, but lists have the zones' own names; see `aws prepare --list-zone-aliases`\n";
     }
@@ -108,23 +108,6 @@ async fn alias_types(client: &Client, types: &[v1::InstanceType]) -> Result<()> 
     Ok(())
 }
 
-/// Returns the name of the newest public VM disk image that no other project offers.
-async fn newest_image(client: &Client) -> Result<Option<String>> {
-    let response = client
-        .all("list images", v1::ListImagesRequest::default())
-        .await?;
-    let candidates = response.images.into_iter().filter(|image| {
-        image.public
-            && image.offered_by.is_empty()
-            && matches!(
-                image.disk_format(),
-                v1::DiskFormat::Raw | v1::DiskFormat::Qcow2
-            )
-    });
-    let newest = candidates.max_by_key(|image| image.created_at_ms);
-    Ok(newest.map(|image| image.name))
-}
-
 /// Assigns unused letters to the zones that have no alias yet. Returns pairs of letter and zone.
 fn new_zone_aliases(old: &AwsSettings, zones: &[String]) -> Vec<(String, String)> {
     let has_no_alias = |zone: &&String| old.zones.values().all(|aliased| aliased != *zone);
@@ -157,6 +140,7 @@ pub async fn run(app: &App, args: Prepare) -> Result<()> {
     let mut new = AwsSettings {
         lists_zone_aliases: args.list_zone_aliases,
         public_domain: args.public_domain,
+        default_subnet_per_zone: args.subnet_per_zone.or(old.default_subnet_per_zone),
         public_default_subnets: args
             .public_addresses
             .or(old.public_default_subnets)
@@ -170,19 +154,11 @@ pub async fn run(app: &App, args: Prepare) -> Result<()> {
             .filter(|owner| !old.owners.contains_key(*owner))
             .map(|owner| (owner.to_owned(), project.clone())),
     );
-    let newest = newest_image(&client).await?;
-    for name in
-        PARAMETERS.map(|parameter| format!("/aws/service/ami-amazon-linux-latest/{parameter}"))
-    {
-        let image = args
-            .image
-            .clone()
-            .or(newest.clone().filter(|_| !old.images.contains_key(&name)));
-        new.images.extend(image.map(|image| (name, image)));
-    }
+    let published = images::published(&client).await?;
+    new.images = images::aliases(&old, &published, args.image.as_ref());
     let updated = update(&client, new).await?;
     alias_types(&client, &offered.instance_types).await?;
-    if newest.is_none() {
+    if published.is_empty() {
         eprintln!(
             "other projects find no image yet: `cloudctl image publish` one, and run this again"
         );

@@ -6,8 +6,10 @@ use nube_proto::v1::{self, ScalingGroup, ScalingGroupState, ScalingMemberState};
 
 use super::super::{instance, vpc};
 use super::{
-    GRACE, STALE, TEMPLATE, TEMPLATE_NAME, VERSION, ZONES, groups, name, subnets, unpropagated,
+    GRACE, STALE, TEMPLATE_NAME, VERSION, ZONES, balancing, groups, has_source,
+    launch_configuration, launch_template, name, subnets, unpropagated,
 };
+use crate::actions::elb::target_group::{self, TargetGroup};
 use crate::call::Call;
 use crate::fault::Result;
 use crate::id::digits;
@@ -41,7 +43,8 @@ fn member(state: ScalingMemberState, instance: &v1::Instance, zones: &Zones) -> 
         InstanceType: instance::type_name(instance),
         AvailabilityZone: zones.name(&instance.labels, &instance.zone),
         LifecycleState: match state {
-            ScalingMemberState::Starting => "Pending",
+            // As at AWS, a member is in service before it passes a load balancer's check.
+            ScalingMemberState::Starting if instance.state() != v1::InstanceState::Running => "Pending",
             ScalingMemberState::Leaving => "Terminating",
             _ => "InService",
         },
@@ -94,7 +97,11 @@ fn places(group: &ScalingGroup, zones: &Zones, networks: &[v1::Network]) -> Xml 
     xml! { AvailabilityZones: members(names), VPCZoneIdentifier: ids.join(",") }
 }
 
-fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
+fn show(call: &Call<'_>, group: &ScalingGroup, target_groups: &[TargetGroup]) -> Xml {
+    let arns = balancing::arns(call, group, target_groups);
+    let sources = arns
+        .iter()
+        .map(|arn| xml! { Identifier: arn, Type: "elbv2" });
     let policy = group.policy.unwrap_or_default();
     let name = name(group);
     let labels = &group.labels;
@@ -102,8 +109,7 @@ fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
         .iter()
         .filter(|(key, _)| tags::is_tag(key))
         .map(|(key, value)| {
-            let propagates =
-                labels.contains_key(TEMPLATE) && !labels.contains_key(&unpropagated(key));
+            let propagates = has_source(group) && !labels.contains_key(&unpropagated(key));
             xml! {
                 ResourceId: &name,
                 ResourceType: "auto-scaling-group",
@@ -115,7 +121,8 @@ fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
     xml! {
         AutoScalingGroupName: &name,
         AutoScalingGroupARN: super::arn(call, "autoScalingGroup", group),
-        LaunchTemplate: labels.get(TEMPLATE).map(|id| xml! {
+        LaunchConfigurationName: launch_configuration(group),
+        LaunchTemplate: launch_template(group).map(|id| xml! {
             LaunchTemplateId: id,
             LaunchTemplateName: labels.get(TEMPLATE_NAME),
             Version: labels.get(VERSION),
@@ -124,7 +131,7 @@ fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
         MaxSize: policy.max,
         DesiredCapacity: group.desired,
         DefaultCooldown: policy.cooldown_seconds,
-        HealthCheckType: "EC2",
+        HealthCheckType: balancing::health_check_type(group),
         HealthCheckGracePeriod: tags::parsed(labels, GRACE).unwrap_or(0),
         CreatedTime: time(group.created_at_ms),
         Tags: members(tags),
@@ -134,8 +141,8 @@ fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
         CapacityRebalance: false,
         MaxInstanceLifetime: 0,
         LoadBalancerNames: EMPTY,
-        TargetGroupARNs: EMPTY,
-        TrafficSources: EMPTY,
+        TargetGroupARNs: members(&arns), TrafficSources: members(sources),
+
         SuspendedProcesses: EMPTY,
         EnabledMetrics: EMPTY,
     }
@@ -147,7 +154,8 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
         names.is_empty() || names.contains(&name(group).as_str())
     })
     .await?;
-    let (zones, networks, all_instances) = futures::try_join!(
+    let (target_groups, zones, networks, all_instances) = futures::try_join!(
+        target_group::all(call),
         Zones::load(call),
         vpc::networks(call),
         instance::including(call, Vec::new())
@@ -158,7 +166,7 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
             // The group was deleted after it was listed.
             Err(fault) if fault.is("NOT_FOUND") => {}
             result => descriptions.push(
-                show(call, group)
+                show(call, group, &target_groups)
                     .and(places(group, &zones, &networks))
                     .and(xml! { Instances: result? }),
             ),

@@ -1,11 +1,12 @@
 //! The list of Auto Scaling's actions, with how each differs from AWS's.
 
+use super::{balancing, configuration, refresh};
 use crate::actions::{Action, Work, actions, scaling, scaling_policy};
 
 actions! {
     "autoscaling":
-    CreateAutoScalingGroup scaling::create "From a launch template, with the health check `EC2`. \
-        Only the first subnet of each zone is used.";
+    CreateAutoScalingGroup scaling::create "From a launch template or a launch configuration. Only \
+        the first load balancer of its target groups counts for the health check `ELB`, and only the first subnet of each zone is used.";
     UpdateAutoScalingGroup scaling::update;
     SetDesiredCapacity scaling::update;
     DescribeAutoScalingGroups scaling::describe "Includes the groups of `cloudctl`.";
@@ -13,6 +14,16 @@ actions! {
     DeleteAutoScalingGroup scaling::delete;
     CreateOrUpdateTags scaling::tag "Of one group.";
     DeleteTags scaling::tag;
+    AttachLoadBalancerTargetGroups balancing::change;
+    DetachLoadBalancerTargetGroups balancing::change;
+    DescribeLoadBalancerTargetGroups balancing::describe;
+    StartInstanceRefresh refresh::start "Replaces every member, after its successor is healthy. The \
+        group grows by up to a quarter meanwhile, whatever the percentages are. It takes the place \
+        of a running refresh.";
+    DescribeInstanceRefreshes refresh::describe "Only the last one.";
+    CreateLaunchConfiguration configuration::create "Takes what `RunInstances` does.";
+    DescribeLaunchConfigurations configuration::describe "Needs the role `member`.";
+    DeleteLaunchConfiguration configuration::delete;
     PutScalingPolicy scaling_policy::put "One for each group, which tracks \
         `ASGAverageCPUUtilization` at a whole number from 1 to 90.";
     DescribePolicies scaling_policy::describe;

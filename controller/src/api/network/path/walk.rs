@@ -1,14 +1,17 @@
 //! Follows a packet through the stages of its path, up to the first that blocks it.
 
+mod balancer;
 mod outside;
 mod proxy;
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use nube_proto::v1;
+use nube_state::SecurityGroup;
 use nube_state::network::security_group::Direction;
-use nube_state::network::{load_balancer, route_table, security_group};
-use nube_state::{Address, AddressTarget, Instance, InstanceState, LoadBalancer, Network, State};
+use nube_state::network::{route_table, security_group};
+use nube_state::{Address, AddressTarget, Instance, InstanceState, Network, State};
+use nube_types::Name;
 use nube_types::{NetworkId, NodeId};
 
 use super::end::{From, To, private_ipv4};
@@ -156,19 +159,6 @@ impl<'a> Walk<'a> {
         self.arrive(held, source)
     }
 
-    fn balancer_receives(&mut self, from: &Instance, balancer: &LoadBalancer) -> Step {
-        self.balancer(balancer, |walk, target, packet| {
-            let other = Other::port(walk.state, target, private_ipv4(target).into());
-            walk.egress(from, packet, &other)?;
-            walk.route(from, target)?;
-            if balancer.options.is_filtered() {
-                let client = Other::port(walk.state, from, private_ipv4(from).into());
-                walk.rules(target, Direction::Ingress, packet, &client)?;
-            }
-            Ok(())
-        })
-    }
-
     fn guest_receives(&mut self, from: &Instance, to: &Instance, address: IpAddr) -> Step {
         let is_same_network = from.network == to.network;
         let source_address = match address {
@@ -256,7 +246,19 @@ impl<'a> Walk<'a> {
         other: &Other,
     ) -> Step {
         self.acl(instance, other)?;
-        let mut groups = security_group::of_instance(self.state, instance);
+        let groups = security_group::of_instance(self.state, instance);
+        self.check_groups(&instance.name, groups, direction, packet, other)
+    }
+
+    /// Checks the security groups of an instance or a load balancer with this name.
+    fn check_groups(
+        &mut self,
+        name: &Name,
+        mut groups: Vec<SecurityGroup>,
+        direction: Direction,
+        packet: Packet,
+        other: &Other,
+    ) -> Step {
         groups
             .iter_mut()
             .for_each(|group| group.rules = group.expanded(self.state));
@@ -265,7 +267,7 @@ impl<'a> Walk<'a> {
             Direction::Ingress => ("ingress", "--ingress", "--from"),
             Direction::Egress => ("egress", "--egress", "--to"),
         };
-        let stage = format!("{word} rules of {}", instance.name);
+        let stage = format!("{word} rules of {name}");
         if checked.passes {
             self.pass(&stage, checked.detail);
             return Ok(());
@@ -354,66 +356,6 @@ impl<'a> Walk<'a> {
             return self.block("route table", detail, advice);
         }
         Ok(())
-    }
-
-    /// Checks the path to every accepting target with `reach`. Records the path to the first
-    /// blocked target, or else to the first target.
-    fn balancer(
-        &mut self,
-        balancer: &LoadBalancer,
-        reach: impl Fn(&mut Self, &Instance, Packet) -> Step,
-    ) -> Step {
-        const STAGE: &str = "load balancer";
-        let name = &balancer.name;
-        let packet = self.packet;
-        let listens = |listener: &&nube_state::network::load_balancer::Listener| {
-            (listener.protocol, listener.port) == (packet.protocol, packet.port)
-        };
-        let Some(listener) = balancer.listeners.iter().find(listens) else {
-            let listening = balancer.listeners.iter().map(|listener| {
-                let word = convert::protocol_word(listener.protocol);
-                format!("{word} {}", listener.port)
-            });
-            let listening: Vec<String> = listening.collect();
-            let detail = format!("{name} listens on {} only", listening.join(", "));
-            let advice = format!("nothing listens for {} there", packet.describe());
-            return self.block(STAGE, detail, advice);
-        };
-        let targets = load_balancer::targets(self.state, balancer);
-        let state = self.state;
-        let packet = packet.to_port(listener.target_port);
-        let accepting: Vec<&Instance> = targets
-            .iter()
-            .filter(|target| target.takes_new)
-            .filter_map(|target| state.instances.get(&target.instance))
-            .collect();
-        let mut blocked = accepting.clone();
-        blocked.retain(|&target| reach(&mut Self::new(state, packet), target, packet).is_err());
-        let Some(&shown) = blocked.first().or(accepting.first()) else {
-            let detail = format!(
-                "{name} has no target that takes new connections (of {})",
-                targets.len()
-            );
-            let advice = format!("`cloudctl load-balancer show {name}` says why");
-            return self.block(STAGE, detail, advice);
-        };
-        let accepting = accepting.len();
-        let blocked = blocked.len();
-        let detail = format!(
-            "{name} spreads it over {accepting} of {} targets, port {}; {blocked} blocked, \
-             showing {}",
-            targets.len(),
-            listener.target_port,
-            shown.name
-        );
-        self.pass(STAGE, detail);
-        let step = reach(self, shown, packet);
-        if blocked < accepting
-            && let Some(advice) = &mut self.advice
-        {
-            *advice = format!("it is blocked for {blocked} of {accepting} targets; {advice}");
-        }
-        step
     }
 
     /// Checks that the instance runs and that its host is reachable.

@@ -246,8 +246,12 @@ pub(crate) fn check_image_and_type(
     instance_type::check(state, size, image)?;
     crate::identity::child::limits::check_type(state, command.project, &size.name)?;
     let requested_disk = command.options.and_then(|options| options.disk);
+    let disk = match requested_disk {
+        Some(disk) => disk.max(resize::disk_min(state, size, image)),
+        None => resize::disk_of(size, image),
+    };
     let size = InstanceType {
-        disk: resize::disk_of(size, image).max(requested_disk.unwrap_or_default()),
+        disk,
         ..size.clone()
     };
     Ok((image.clone(), size))

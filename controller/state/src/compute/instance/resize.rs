@@ -79,6 +79,17 @@ pub fn disk_of(size: &InstanceType, image: &Image) -> Mib {
     size.disk.max(image.disk_min())
 }
 
+/// The smallest disk that a launch may ask for. One below the type's size uses less quota, and
+/// costs the type's price.
+pub fn disk_min(state: &State, size: &InstanceType, image: &Image) -> Mib {
+    /// No instance type has a smaller disk.
+    const FLOOR: Mib = Mib(256);
+    match crate::cluster::version::current(state) >= crate::cluster::version::V3 {
+        true => image.disk_min().max(FLOOR),
+        false => disk_of(size, image),
+    }
+}
+
 /// Returns how much larger a disk is than that of its type.
 pub fn disk_beyond(state: &State, instance_type: &str, disk: Mib) -> Mib {
     let size = state.instance_types.get(&instance_type.to_owned());

@@ -110,6 +110,10 @@ pub struct UpdateScalingGroup {
     pub template: Option<Template>,
     #[cbor(n(10), skip_if = "std::ops::Not::not")]
     pub replaces_members: bool,
+    #[n(11)]
+    pub load_balancer: Option<LoadBalancerId>,
+    #[cbor(n(12), skip_if = "std::ops::Not::not")]
+    pub leaves_load_balancer: bool,
 }
 
 /// Refuses a value outside the range. `note` is appended to the refusal.
@@ -259,10 +263,19 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
     group.policy = command.policy.applied_to(group.policy);
     let nearest = group.desired.max(group.policy.min).min(group.policy.max);
     group.desired = command.desired.unwrap_or(nearest);
+    let kept_balancer = before
+        .load_balancer
+        .filter(|_| !command.leaves_load_balancer);
+    group.load_balancer = command.load_balancer.or(kept_balancer);
+    let has_new_balancer =
+        group.load_balancer.is_some() && group.load_balancer != before.load_balancer;
     check_policy(&group)?;
     if let Some(template) = &command.template {
         group.template = template.clone();
         adopt_template(state, &mut group)?;
+    } else if let Some(id) = command.load_balancer {
+        add_target_labels(state, &mut group, id)?;
+        label::check(&group.template.labels).map_err(|rule| Refusal::invalid("labels", rule))?;
     }
     // These digests differ only by a new template as a whole, and not by the fields changed below.
     let old_digest = before.template.digest();
@@ -290,27 +303,36 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
     group.failures = 0;
     group.retry_at = TimestampMs(0);
     group.crashes = 0;
-    if old_digest != new_digest {
+    change_members(state, group.id, |member, now| {
         // A whole new template applies only to later launches, so current members stay current.
-        let current = members(state, group.id).filter(|member| member.template == old_digest);
-        for member in Vec::from_iter(current.copied()) {
-            state.group_members.put(super::GroupMember {
-                template: new_digest,
-                ..member
-            });
+        if member.template == old_digest {
+            member.template = new_digest;
         }
-    }
-    if command.replaces_members {
-        for member in Vec::from_iter(members(state, group.id).copied()) {
-            state.group_members.put(super::GroupMember {
-                template: NO_TEMPLATE,
-                ..member
-            });
+        if command.replaces_members {
+            member.template = NO_TEMPLATE;
         }
-    }
+        if has_new_balancer {
+            member.moved_at = Some(now);
+        }
+    });
     group.last_failure.clear();
     store(state, group);
     Ok(Outcome::Made(command.id.0))
+}
+
+/// Passes each member and the current time to `change`, and stores the members that it changes.
+fn change_members(
+    state: &mut State,
+    group: ScalingGroupId,
+    change: impl Fn(&mut super::GroupMember, TimestampMs),
+) {
+    for before in Vec::from_iter(members(state, group).copied()) {
+        let mut member = before;
+        change(&mut member, state.time);
+        if member != before {
+            state.group_members.put(member);
+        }
+    }
 }
 
 pub(crate) fn delete(

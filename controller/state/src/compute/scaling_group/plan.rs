@@ -251,7 +251,12 @@ fn classify<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Clas
         let is_broken = is_given_up(state.time.since_ms(member.since) >= UNHEALTHY_MS);
         // A member without a list is deleted.
         let list = match member.phase {
-            Phase::Leaving if !has_elapsed(member.since, policy.drain_s) => continue,
+            Phase::Leaving
+                if !has_elapsed(member.since, policy.drain_s)
+                    && may_have_connections(state, instance) =>
+            {
+                continue;
+            }
             Phase::Starting if is_late && is_excused(state, instance.id) => None,
             Phase::Starting if is_current && is_late => {
                 failed = failed.max(Some((instance.created_at, instance.id)));
@@ -281,6 +286,12 @@ fn classify<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Clas
     }
     plan.failed = failed.map(|(_, id)| id);
     classified
+}
+
+/// A member that no load balancer selects any more has lost its connections, and need not drain.
+fn may_have_connections(state: &State, instance: &Instance) -> bool {
+    version::current(state) < version::V3
+        || load_balancer::of_target(state, instance).next().is_some()
 }
 
 /// A member that may have clients leaves its load balancers before it is deleted.

@@ -112,19 +112,25 @@ pub(crate) fn allocate_at_launch(
         return Ok(());
     }
     external::refuse(state, instance.network, "elastic addresses")?;
-    let command = AllocateAddress {
-        project: instance.project,
-        id: AddressId(id.0),
-        name: Name::general(&format!("ip-{}", id.hex())).expect("a name"),
-    };
-    allocate(state, &command)?;
-    let address = Address {
-        target: Some(AddressTarget::Instance(id)),
-        ephemeral: true,
-        ..resource::get::<Address>(state, &command.id)?.clone()
-    };
+    let project = instance.project;
+    let mut address = allocate_ephemeral(state, project, AddressId(id.0))?;
+    address.target = Some(AddressTarget::Instance(id));
     store(state, address);
     Ok(())
+}
+
+/// Allocates an address that is released with its target. The caller gives it one in this entry.
+pub(crate) fn allocate_ephemeral(
+    state: &mut State,
+    project: ProjectId,
+    id: AddressId,
+) -> Result<Address, Refusal> {
+    let name = Name::general(&format!("ip-{}", id.hex())).expect("a name");
+    allocate(state, &AllocateAddress { project, id, name })?;
+    state
+        .addresses
+        .update(&id, |address| address.ephemeral = true);
+    resource::get::<Address>(state, &id).cloned()
 }
 
 fn check_no_gateway(state: &State, address: &Address) -> Result<(), Refusal> {
@@ -143,7 +149,7 @@ fn check_no_gateway(state: &State, address: &Address) -> Result<(), Refusal> {
 
 /// Refuses an ephemeral address, which cannot change its target.
 fn check_elastic(address: &Address) -> Result<(), Refusal> {
-    let why = "came with its instance's launch, and cannot leave it; release it instead";
+    let why = "came with its instance or load balancer, and cannot leave it; release it instead";
     match address.ephemeral {
         true => Err(in_use(address, why)),
         false => Ok(()),
@@ -256,6 +262,9 @@ pub(crate) fn forget_instance(state: &mut State, instance: InstanceId) {
 
 pub(crate) fn forget_balancer(state: &mut State, balancer: LoadBalancerId) {
     if let Some(mut address) = super::of_load_balancer(state, balancer).cloned() {
+        if address.ephemeral {
+            return remove_address(state, &address);
+        }
         address.target = None;
         store(state, address);
     }

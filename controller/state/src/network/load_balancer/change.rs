@@ -9,11 +9,13 @@ use nube_types::limits::{
 use nube_types::{InstanceId, LoadBalancerId, NetworkId, ProjectId, label};
 
 use super::{LoadBalancer, is_target, of_network, of_project};
+use crate::cluster::version;
 use crate::command::{CreateLoadBalancer, SetTargetDraining};
 use crate::compute::instance::{Instance, InstanceState};
 use crate::identity::project;
 use crate::network::address::{self, Address};
 use crate::network::network::{self, Holder};
+use crate::network::security_group;
 use crate::network::security_group::Protocol;
 use crate::outcome::{Outcome, Refusal};
 use crate::reference::{self, Deleted};
@@ -46,7 +48,8 @@ pub(super) fn store(state: &mut State, mut balancer: LoadBalancer) {
 
 pub(super) fn check_values(state: &State, balancer: &LoadBalancer) -> Result<(), Refusal> {
     let max = LISTENERS_PER_LOAD_BALANCER_MAX;
-    if !(1..=max).contains(&balancer.listeners.len()) {
+    let min = usize::from(version::current(state) < version::V3);
+    if !(min..=max).contains(&balancer.listeners.len()) {
         return Err(invalid("listeners", format!("1 to {max}")));
     }
     let mut seen_ports = BTreeSet::new();
@@ -76,6 +79,7 @@ pub(super) fn check_values(state: &State, balancer: &LoadBalancer) -> Result<(),
     if !THRESHOLD.contains(&check.threshold) {
         return Err(invalid("health_check.threshold", "1 to 10"));
     }
+    check_security_groups(state, balancer)?;
     if !balancer.options.is_default() {
         network::require_agents_of_0_4(
             state,
@@ -85,6 +89,19 @@ pub(super) fn check_values(state: &State, balancer: &LoadBalancer) -> Result<(),
         )?;
     }
     Ok(())
+}
+
+fn check_security_groups(state: &State, balancer: &LoadBalancer) -> Result<(), Refusal> {
+    let groups = &balancer.options.security_groups;
+    if groups.is_empty() {
+        return Ok(());
+    }
+    if balancer.options.is_filtered() {
+        let rule = "they take the place of `keep_client_address` and `apply_security_groups`; turn \
+                    those off, or leave the groups out";
+        return Err(invalid("security_groups", rule));
+    }
+    security_group::chosen(state, balancer.project, Some(balancer.network), groups).map(drop)
 }
 
 /// Returns the elastic address that the load balancer will listen on. It must not be in use.
@@ -104,6 +121,20 @@ pub(super) fn check_elastic(
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<Outcome, Refusal> {
+    if !command.allocates_address {
+        return create_with(state, command, command.elastic_address);
+    }
+    state.atomically(|state| {
+        let address = address::allocate_ephemeral(state, command.project, AddressId(command.id.0))?;
+        create_with(state, command, Some(address.id))
+    })
+}
+
+fn create_with(
+    state: &mut State,
+    command: &CreateLoadBalancer,
+    elastic_address: Option<AddressId>,
+) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     network::find(state, command.project, command.network)?;
     let mut balancer = LoadBalancer {
@@ -130,13 +161,12 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
         of_project(state, command.project).count(),
         LOAD_BALANCERS_PER_PROJECT_MAX,
     )?;
-    let elastic = command
-        .elastic_address
+    let elastic = elastic_address
         .map(|id| check_elastic(state, &balancer, id))
         .transpose()?;
     let request = network::Ask {
         network: command.network,
-        subnet: None,
+        subnet: command.subnet,
         address: None,
         count: 1,
     };
@@ -243,9 +273,10 @@ pub(crate) fn follow_instance(state: &mut State, before: Option<&Instance>, afte
             instance.state == InstanceState::Running,
             instance.is_hibernated(),
             instance.node,
+            instance.security_groups.clone(),
         )
     };
-    // Hosts must know if the targets change, or if a target that stays starts, stops or moves.
+    // Hosts must know if the targets change, or if one starts, stops, moves or gets other groups.
     if old != new {
         for target in &old {
             state.derived.network.targets.remove(target);

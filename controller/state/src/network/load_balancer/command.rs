@@ -5,6 +5,7 @@ use nube_types::{
     AddressId, InstanceId, Labels, LoadBalancerId, Name, NetworkId, NodeId, PlacementEpoch,
     ProjectId,
 };
+use nube_types::{SecurityGroupId, SubnetId};
 
 use super::Options;
 use crate::cluster::event::Note;
@@ -24,7 +25,7 @@ pub struct CreateLoadBalancer {
     pub name: Name,
     #[n(3)]
     pub network: NetworkId,
-    /// 1 to 10.
+    /// There are at most 10. Before cluster version 3, there is at least one.
     #[n(4)]
     pub listeners: Vec<Listener>,
     /// There is at least one.
@@ -37,6 +38,12 @@ pub struct CreateLoadBalancer {
     pub elastic_address: Option<AddressId>,
     #[cbor(n(8), skip_if = "Options::is_default")]
     pub options: Options,
+    /// `None` stands for any subnet.
+    #[n(9)]
+    pub subnet: Option<SubnetId>,
+    /// It gets an ephemeral address, in place of `elastic_address`.
+    #[cbor(n(10), skip_if = "std::ops::Not::not")]
+    pub allocates_address: bool,
 }
 
 /// What is `None` stays as it is.
@@ -67,6 +74,17 @@ pub struct UpdateLoadBalancer {
     pub elastic_address: Option<AddressId>,
     #[n(11)]
     pub frees_address: bool,
+    #[n(12)]
+    pub security_groups: Option<Vec<SecurityGroupId>>,
+    #[n(13)]
+    pub health_statuses: Option<Vec<(u16, u16)>>,
+    #[n(14)]
+    pub health_timeout_s: Option<u8>,
+    #[n(15)]
+    pub unhealthy_threshold: Option<u8>,
+    /// Refuse if the load balancer has changed since.
+    #[n(16)]
+    pub if_revision: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

@@ -34,6 +34,14 @@ fn changed(before: &LoadBalancer, command: &UpdateLoadBalancer) -> LoadBalancer 
     options.applies_security_groups = command
         .applies_security_groups
         .unwrap_or(options.applies_security_groups);
+    if let Some(groups) = &command.security_groups {
+        options.security_groups.clone_from(groups);
+    }
+    if let Some(statuses) = &command.health_statuses {
+        options.health_statuses.clone_from(statuses);
+    }
+    options.health_timeout_s = command.health_timeout_s.or(options.health_timeout_s);
+    options.unhealthy_threshold = command.unhealthy_threshold.or(options.unhealthy_threshold);
     balancer
 }
 
@@ -82,6 +90,7 @@ fn check_users(state: &State, balancer: &LoadBalancer) -> Result<(), Refusal> {
 
 pub(crate) fn update(state: &mut State, command: &UpdateLoadBalancer) -> Result<Outcome, Refusal> {
     let before = resource::owned::<LoadBalancer>(state, command.project, &command.id)?.clone();
+    resource::check_revision(Kind::LoadBalancer, before.revision, command.if_revision)?;
     let mut balancer = changed(&before, command);
     check_values(state, &balancer)?;
     check_users(state, &balancer)?;

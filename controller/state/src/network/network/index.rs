@@ -69,6 +69,8 @@ pub struct NetworkIndex {
     pub names: crate::network::published_name::Index,
     /// The load balancers whose public address stays on each host.
     pub balancer_edges: OrdSet<(NodeId, LoadBalancerId)>,
+    /// The load balancers that have each security group, with their networks.
+    pub group_balancers: OrdSet<(SecurityGroupId, NetworkId, LoadBalancerId)>,
 }
 
 /// Increments a count, and returns its new value.
@@ -210,6 +212,10 @@ impl NetworkIndex {
         self.balancers.insert((balancer.project, balancer.id));
         self.network_balancers
             .insert((balancer.network, balancer.id));
+        for group in &balancer.options.security_groups {
+            self.group_balancers
+                .insert((*group, balancer.network, balancer.id));
+        }
         self.balancer_edges
             .extend(balancer.edge.map(|edge| (edge, balancer.id)));
     }
@@ -218,6 +224,10 @@ impl NetworkIndex {
         self.balancers.remove(&(balancer.project, balancer.id));
         self.network_balancers
             .remove(&(balancer.network, balancer.id));
+        for group in &balancer.options.security_groups {
+            self.group_balancers
+                .remove(&(*group, balancer.network, balancer.id));
+        }
         if let Some(edge) = balancer.edge {
             self.balancer_edges.remove(&(edge, balancer.id));
         }
@@ -310,6 +320,13 @@ pub(crate) fn touch_targets(state: &mut State, node: NodeId) {
 pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
     let keys = (group, NetworkId(0))..=(group, NetworkId(u64::MAX));
     let networks = state.derived.network.group_ports.range(keys);
-    let networks: Vec<NetworkId> = networks.map(|((_, network), _)| *network).collect();
+    let mut networks: Vec<NetworkId> = networks.map(|((_, network), _)| *network).collect();
+    let balancers = state
+        .derived
+        .network
+        .group_balancers
+        .range((group, NetworkId(0), LoadBalancerId(0))..);
+    let balancers = balancers.take_while(|(id, ..)| *id == group);
+    networks.extend(balancers.map(|(_, network, _)| *network));
     networks.into_iter().for_each(|id| touch(state, id));
 }

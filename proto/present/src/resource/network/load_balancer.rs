@@ -61,6 +61,30 @@ pub fn listeners(balancer: &LoadBalancer) -> Value {
     Value::items(balancer.listeners.iter().map(text), ",")
 }
 
+fn health_check(balancer: &LoadBalancer) -> String {
+    let check = balancer.health_check.unwrap_or_default();
+    let port = check.port;
+    let probe = match (
+        balancer.health_path.as_str(),
+        balancer.health_statuses.as_str(),
+    ) {
+        ("", _) => format!("tcp {port}"),
+        (path, "") => format!("GET {path} on {port}"),
+        (path, statuses) => format!("GET {path} on {port} for {statuses}"),
+    };
+    let mut text = format!(
+        "{probe} every {} s, {} in a row",
+        check.interval_seconds, check.threshold
+    );
+    if check.unhealthy_threshold != 0 {
+        text += &format!(", {} to fail", check.unhealthy_threshold);
+    }
+    if check.timeout_seconds != 0 {
+        text += &format!(", at most {} s each", check.timeout_seconds);
+    }
+    text
+}
+
 impl View for LoadBalancer {
     const NONE: &str = "no load balancers";
 
@@ -76,16 +100,12 @@ impl View for LoadBalancer {
     }
 
     fn details(&self) -> Fields {
-        let check = self.health_check.unwrap_or_default();
-        let port = check.port;
-        let seconds = check.interval_seconds;
-        let threshold = check.threshold;
-        let probe = match self.health_path.as_str() {
-            "" => format!("tcp {port}"),
-            path => format!("GET {path} on {port}"),
-        };
-        let check = format!("{probe} every {seconds} s, {threshold} in a row");
+        let has_groups = !self.security_group_ids.is_empty();
+        let groups = self.security_group_ids.iter().cloned();
         let clients = match (self.keep_client_address, self.apply_security_groups) {
+            _ if has_groups => {
+                "its own security groups apply, and targets must allow the load balancer"
+            }
             (true, _) => "targets see their addresses, and their security groups apply",
             (_, true) => "targets see a host's address, and their security groups apply",
             _ => "targets see a host's address, and their security groups do not apply",
@@ -100,8 +120,13 @@ impl View for LoadBalancer {
         super::exposed_port::describe(fields, &self.exposed_ports)
             .with("listeners", listeners(self))
             .with("targets|Target labels", Value::labels(&self.target_labels))
-            .with("health|Health check", check)
+            .with("health|Health check", health_check(self))
             .with("clients", clients)
+            .with_if(
+                has_groups,
+                "groups|Security groups",
+                Value::items(groups, ", "),
+            )
             .with_labels_and_age(&self.labels, self.created_at_ms)
     }
 

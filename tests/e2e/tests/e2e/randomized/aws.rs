@@ -1,10 +1,11 @@
 //! Actions that begin in an AWS tool.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use nube_harness::storage::text;
 
 use super::model::{Guest, KEYS};
 use super::world::{Played, World, or_skip};
-use super::{check, guests};
+use super::{check, guests, options};
 
 /// Adds a version to the template, and launches from any of its versions.
 pub fn launch_template(world: &mut World) -> Result<Played> {
@@ -68,7 +69,7 @@ pub fn close_network(world: &mut World) -> Result<Played> {
     let guest =
         or_skip!(world.guest(|guest| guest.is_running && guest.subnet != super::model::LAN));
     let network = world.json(&format!("network show {}", guest.network()))?;
-    let acl = nube_harness::storage::text(&network, "id")?.replace("net-", "acl-");
+    let acl = text(&network, "id")?.replace("net-", "acl-");
     let entry = or_skip!(world.any(network["acl"].as_array().into_iter().flatten()));
     let number = &entry["number"];
     let egress = if entry["egress"] == true {
@@ -82,4 +83,40 @@ pub fn close_network(world: &mut World) -> Result<Played> {
     check::paths(world)?;
     world.ok(&format!("network open {}", guest.network()))?;
     check::paths(world).map(Some)
+}
+
+/// Puts a guest's SSH port behind a network load balancer, and lists that through the JSON API.
+pub fn balance(world: &mut World) -> Result<()> {
+    options::with_guest(world, options::CONTAINER, |world, id| {
+        let shown = world.json(&format!("show {id}"))?;
+        let vpc = text(&shown, "network_id")?.replace("net-", "vpc-");
+        let subnet = text(&shown, "subnet_id")?;
+        let mut elb = |call: String| world.boto3(&format!("boto3.client('elbv2').{call}"));
+        let group = elb(format!(
+            "create_target_group(Name='side', Protocol='TCP', Port=22, VpcId='{vpc}', \
+             HealthCheckIntervalSeconds=5, HealthyThresholdCount=2)['TargetGroups'][0]['TargetGroupArn']"
+        ))?;
+        elb(format!(
+            "register_targets(TargetGroupArn='{group}', Targets=[dict(Id='{id}')])"
+        ))?;
+        let balancer = elb(format!(
+            "create_load_balancer(Name='side', Type='network', Scheme='internal', Subnets=['{subnet}'])\
+             ['LoadBalancers'][0]['LoadBalancerArn']"
+        ))?;
+        elb(format!(
+            "create_listener(LoadBalancerArn='{balancer}', Protocol='TCP', Port=22, \
+             DefaultActions=[dict(Type='forward', TargetGroupArn='{group}')])"
+        ))?;
+        let to = options::expose(world, "elb-side", "22")?;
+        options::answers(to, true)?;
+        let listed = world.post_json("LoadBalancerService/ListLoadBalancers")?;
+        ensure!(listed.contains(r#""name":"elb-side""#), "{listed}");
+        world.boto3(&format!(
+            "boto3.client('elbv2').delete_load_balancer(LoadBalancerArn='{balancer}')"
+        ))?;
+        world.boto3(&format!(
+            "boto3.client('elbv2').delete_target_group(TargetGroupArn='{group}')"
+        ))?;
+        options::answers(to, false)
+    })
 }

@@ -51,7 +51,7 @@ pub fn expose(world: &mut World, target: &str, port: &str) -> Result<SocketAddr>
     Ok(check::public(&world.json(&line)?)?.parse()?)
 }
 
-fn answers(to: SocketAddr, expected: bool) -> Result<()> {
+pub fn answers(to: SocketAddr, expected: bool) -> Result<()> {
     until(&format!("{to} answers: {expected}"), || {
         let outcome = check::read_banner(to);
         ensure!(outcome.is_ok() == expected, "{outcome:?}");

@@ -197,6 +197,37 @@ impl World {
         self.aws.insert(aws).boto3(expression)
     }
 
+    /// Calls a method without parameters through the JSON API, with a key that exists only meanwhile.
+    pub fn post_json(&mut self, method: &str) -> Result<String> {
+        let name = self.fresh("curl-");
+        self.admin(&format!("principal create {name}"))?;
+        self.ok(&format!("principal role {name} viewer"))?;
+        let key = self.json(&format!(
+            "access-key create --principal {name} --role viewer"
+        ))?;
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-fsS",
+            "--json",
+            "{}",
+            "--oauth2-bearer",
+            &text(&key, "token")?,
+        ]);
+        curl.arg("--cacert")
+            .arg(self.cloud.dir().join("pki/ca.pem"));
+        let answer = run(curl.arg(format!(
+            "https://{}/nube.v1.{method}",
+            self.cloud.console_address(1)
+        )))?
+        .ok()?;
+        self.admin(&format!(
+            "access-key delete {}",
+            text(&key["access_key"], "id")?
+        ))?;
+        self.admin(&format!("principal delete {name}"))?;
+        Ok(answer)
+    }
+
     /// Submits a form of the tenant's web console, and waits for the operation that it starts.
     pub fn in_console(&mut self, path: &str, fields: &[(&str, &str)]) -> Result<()> {
         self.comment(&format!("# in the web console: {path} with {fields:?}"));

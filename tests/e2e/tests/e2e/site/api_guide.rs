@@ -1,6 +1,8 @@
 //! An unprivileged user with a credentials file follows `docs/guides/api.md`. Every `sh` block
 //! runs, and must print what the block after it shows.
 
+mod json;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::chown;
@@ -48,6 +50,8 @@ fn shows(output: &str, shown: &str) -> bool {
 /// The user `nobody`, with copies of the programs, because the build may be in a private directory.
 struct Tenant {
     dir: PathBuf,
+    /// The address of the console.
+    url: String,
 }
 
 impl Tenant {
@@ -74,7 +78,10 @@ impl Tenant {
         run(Command::new("chmod").args(["-R", "a+rX"]).arg(&dir))?.ok()?;
         run(Command::new("chmod").arg("a+x").arg(cloud.scratch()))?.ok()?;
         chown(dir.join("home"), Some(NOBODY), Some(NOBODY))?;
-        Ok(Self { dir })
+        Ok(Self {
+            dir,
+            url: format!("https://{}", cloud.console_address(1)),
+        })
     }
 
     fn onboard(&self, cloud: &Cloud) -> Result<()> {
@@ -91,9 +98,18 @@ impl Tenant {
         Ok(chown(&file, Some(NOBODY), Some(NOBODY))?)
     }
 
-    /// Runs a script in the home directory, and returns its standard output.
+    /// Runs a script in the home directory, with the variables that the guide starts from. Returns
+    /// its standard output.
     fn run(&self, script: &str) -> Result<String> {
-        fs::write(self.dir.join("home/script"), script)?;
+        let key = r#"$(grep -s '^token' acme.toml | cut -d '"' -f 2)"#;
+        let variables = format!(
+            "export URL={} KEY=\"{key}\" CURL_CA_BUNDLE=acme.toml",
+            self.url
+        );
+        fs::write(
+            self.dir.join("home/script"),
+            format!("{variables}\n{script}"),
+        )?;
         chown(self.dir.join("home/script"), Some(NOBODY), Some(NOBODY))?;
         let dir = self.dir.display();
         shell(&format!(
@@ -168,13 +184,21 @@ fn a_tenant_launches_watches_and_reads_the_bill() -> Result<()> {
     // The repeated launch created nothing, and grpcurl showed the real bill.
     let launched: Value = serde_json::from_str(output_of("LAUNCH=")?)?;
     let billed: Value = serde_json::from_str(output_of("GetBill")?)?;
-    assert_eq!(
-        values(&billed["lines"], "instanceId"),
-        values(&launched["instances"], "id")
-    );
+    let mut billed_ids = values(&billed["lines"], "instanceId");
+    let first: Value = serde_json::from_str(
+        output_of("curl --oauth2-bearer")?
+            .lines()
+            .next()
+            .unwrap_or_default(),
+    )?;
+    billed_ids.retain(|id| first["instances"][0]["id"] != *id);
+    assert_eq!(billed_ids, values(&launched["instances"], "id"));
     let bill = cloud.json(&["--project", "acme", "bill"])?;
     let names = BTreeSet::from(["from-python", "from-rust", "web"]);
-    assert_eq!(values(&bill["lines"], "instance_name"), names, "{bill:#}");
+    let mut billed_names = values(&bill["lines"], "instance_name");
+    // The first example deletes its instance at once, which may be before it has run.
+    billed_names.remove("hello");
+    assert_eq!(billed_names, names, "{bill:#}");
 
     for example in ["python3 launch.py", "nube-example"] {
         let refused = tenant.run(&format!("! {example} acme.toml absent other 2>&1"))?;

@@ -57,6 +57,8 @@ fn nothing_is_left(cloud: &Cloud) -> Result<()> {
         ("volume list", "volumes", 0),
         ("address list", "addresses", 0),
         ("ssh-key list", "ssh_keys", 0),
+        ("load-balancer list", "load_balancers", 0),
+        ("launch-template list", "launch_templates", 0),
         ("network list", "networks", 1),
         ("security-group list", "security_groups", 1),
     ];

@@ -106,6 +106,7 @@ async fn change(visit: Visit) -> Result<Done> {
         health_path: Some(visit.get("health_path")),
         keep_client_address: Some(visit.is_checked("keep_client_address")),
         apply_security_groups: Some(visit.is_checked("apply_security_groups")),
+        ..Default::default()
     };
     let balancer = visit.client.call("update load balancer", request).await?;
     Ok(Done::go(

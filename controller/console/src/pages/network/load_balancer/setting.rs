@@ -116,5 +116,6 @@ pub fn health_check(visit: &Visit) -> Result<HealthCheck> {
         port: visit.number("health_port")?.unwrap_or(0),
         interval_seconds: visit.number("health_interval")?.unwrap_or(0),
         threshold: visit.number("health_threshold")?.unwrap_or(0),
+        ..Default::default()
     })
 }

@@ -239,7 +239,7 @@ impl Walk<'_> {
         self.deliver_filtered(target, source, false)
     }
 
-    /// With `is_always_filtered`, the targets' groups apply whatever the load balancer's options.
+    /// With `is_always_filtered`, the targets' groups apply unless the load balancer has its own.
     pub(super) fn deliver_filtered(
         &mut self,
         target: AddressTarget,
@@ -262,7 +262,10 @@ impl Walk<'_> {
                     );
                 };
                 self.gateway(balancer.network, balancer.address)?;
-                let is_filtered = is_always_filtered || balancer.options.is_filtered();
+                self.admit_client(balancer, source)?;
+                let has_own_groups = !balancer.options.security_groups.is_empty();
+                let is_filtered =
+                    (is_always_filtered && !has_own_groups) || balancer.options.is_filtered();
                 self.balancer(balancer, |walk, target, packet| match is_filtered {
                     true => walk.rules(target, Direction::Ingress, packet, source),
                     false => walk.acl(target, source),

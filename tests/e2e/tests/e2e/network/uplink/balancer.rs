@@ -1,6 +1,6 @@
 //! Load balancers' options, and scaling groups behind a public address and a name.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +9,7 @@ use nube_harness::storage::text;
 use nube_harness::{Internet, PATIENCE, Process, eventually, within};
 
 use super::names::{answers, fetch};
-use super::{ECHO, Site, WEB, connect, echoes, site};
+use super::{ECHO, SILENCE, Site, WEB, connect, echoes, site};
 
 fn public_address(site: &Site<'_>, port: u16) -> Result<SocketAddr> {
     Ok(format!(
@@ -100,6 +100,80 @@ fn a_balancers_connections_outlast_changes_of_its_members() -> Result<()> {
         site.ctl("delete one --wait")?;
         echoes(&second)?;
         echoes(&open()?)
+    })
+}
+
+#[test]
+#[ignore = "suite network"]
+fn a_balancers_own_groups_decide_on_its_clients_and_its_targets() -> Result<()> {
+    site(|site| {
+        for group in ["front", "back"] {
+            site.ctl(&format!("security-group create {group}"))?;
+        }
+        let allow = |group: &str, port: u16, peer: &str| {
+            site.ctl(&format!(
+                "security-group add-rule {group} --protocol tcp --port {port} --from {peer}"
+            ))
+        };
+        let remove_last_rule = |group: &str| {
+            let shown = site.json(&format!("security-group show {group}"))?;
+            let rule = shown["rules"]
+                .as_array()
+                .and_then(|rules| rules.last())
+                .context("a rule")?;
+            site.ctl(&format!(
+                "security-group remove-rule {group} {}",
+                text(rule, "id")?
+            ))
+        };
+        let is_cut = |stream: &TcpStream| {
+            stream.set_read_timeout(Some(SILENCE))?;
+            within("the connection is cut", AT_ONCE, || {
+                echoes(stream).err().map(drop).context("it echoes")
+            })
+        };
+        site.ctl("address allocate www")?;
+        site.launch(
+            "one",
+            "micro-container --node node-2 --label app=web --security-group back",
+        )?;
+        site.launch("client", "micro-container --node node-1")?;
+        site.ctl(&format!(
+            "load-balancer create front --listener tcp:7:{ECHO} --listener tcp:80:{WEB} --target-label app=web --address www --security-group front"
+        ))?;
+        target_becomes(site, "one", "unhealthy")?;
+        allow("back", WEB, "front")?;
+        allow("back", ECHO, "front")?;
+        target_becomes(site, "one", "healthy")?;
+
+        let front = public_address(site, 7)?;
+        let exposed = site.expose("front", 7)?;
+        let inside = SocketAddr::new(
+            text(&site.json("load-balancer show front")?, "private_ip")?.parse()?,
+            80,
+        );
+        site.is_closed(front)?;
+        site.is_closed(exposed)?;
+        site.sees("client", inside, "silent")?;
+        allow("front", 80, "default")?;
+        allow("front", 7, &format!("{}/32", Internet::ADDRESS))?;
+        let open = |to| {
+            site.internet
+                .run(|| within("it accepts", AT_ONCE, || connect(to)))
+        };
+        let streams = [open(front)?, open(exposed)?];
+        streams.iter().try_for_each(echoes)?;
+        site.is_explained(front, true)?;
+        site.sees("client", inside, "open")?;
+        site.is_closed(public_address(site, 80)?)?;
+
+        remove_last_rule("front")?;
+        streams.iter().try_for_each(is_cut)?;
+        allow("front", 7, "0.0.0.0/0")?;
+        let stream = open(front)?;
+        echoes(&stream)?;
+        remove_last_rule("back")?;
+        is_cut(&stream)
     })
 }
 

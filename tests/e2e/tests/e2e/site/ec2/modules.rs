@@ -1,10 +1,11 @@
 //! OpenTofu with the resources that the popular AWS modules use, from `tests/ec2/tofu`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
-use nube_harness::{Aws, Cloud};
+use nube_harness::{Aws, Cloud, PATIENCE, eventually, run};
 use serde_json::Value;
 
 use super::{Host, nothing_is_left, output, with_cluster};
@@ -16,23 +17,33 @@ fn instances(cloud: &Cloud) -> Result<Vec<Value>> {
         .context("no list")
 }
 
+/// Copies a configuration, and returns a function that runs OpenTofu on it.
+fn initialize<'a>(
+    cloud: &Cloud,
+    aws: &'a Aws,
+    name: &str,
+) -> Result<impl Fn(&str) -> Result<String> + use<'a>> {
+    let settings: BTreeMap<String, String> =
+        serde_json::from_value(cloud.json(&["aws", "env", "--per-service"])?)?;
+    let tofu = move |line: &str| {
+        let mut command = aws.command("conda", "tofu")?;
+        command.env_remove("AWS_ENDPOINT_URL").envs(&settings);
+        command.env("TF_CLI_ARGS", "-no-color").env("TF_INPUT", "0");
+        output(command.args(line.split(' ')))
+    };
+    aws.copy(&format!("tests/ec2/tofu/{name}"))?;
+    std::os::unix::fs::symlink(Aws::tools("conda")?.join("mirror"), aws.home.join("mirror"))?;
+    tofu("init -plugin-dir=mirror")?;
+    Ok(tofu)
+}
+
 /// Applies a configuration, and then its variant, which must replace no instance. `check` gets the
 /// instances of the variant.
 fn applies(name: &str, check: impl FnOnce(&Cloud, &[Value]) -> Result<()> + Send) -> Result<()> {
     with_cluster(&[Host::Real; 3], |cloud, aws, _| {
         cloud.ctl(&["image", "publish", "micro"])?;
         cloud.ctl(&["aws", "prepare"])?;
-        let settings: std::collections::BTreeMap<String, String> =
-            serde_json::from_value(cloud.json(&["aws", "env", "--per-service"])?)?;
-        let tofu = |line: &str| {
-            let mut command = aws.command("conda", "tofu")?;
-            command.env_remove("AWS_ENDPOINT_URL").envs(&settings);
-            command.env("TF_CLI_ARGS", "-no-color").env("TF_INPUT", "0");
-            output(command.args(line.split(' ')))
-        };
-        aws.copy(&format!("tests/ec2/tofu/{name}"))?;
-        std::os::unix::fs::symlink(Aws::tools("conda")?.join("mirror"), aws.home.join("mirror"))?;
-        tofu("init -plugin-dir=mirror")?;
+        let tofu = initialize(cloud, aws, name)?;
         let mut known = Vec::<Value>::new();
         for changed in [false, true] {
             tofu(&format!("apply -auto-approve -var=changed={changed}"))?;
@@ -124,5 +135,39 @@ fn a_group_from_a_launch_template_scales_over_three_zones() -> Result<()> {
             "launch micro --network {network} --subnet {subnet} --expires 1m --wait running"
         );
         cloud.ctl(&Vec::from_iter(line.split(' '))).map(drop)
+    })
+}
+
+#[test]
+#[ignore = "suite site"]
+fn the_resources_of_tutorials_serve_their_pages() -> Result<()> {
+    with_cluster(&[Host::Real; 2], |cloud, aws, internet| {
+        cloud.ctl(&["image", "publish", "micro"])?;
+        cloud.ctl(&["aws", "prepare", "--subnet-per-zone"])?;
+        cloud.ctl(&["aws", "alias", "image", "ami-0123456789abcdef0", "micro"])?;
+        let tofu = initialize(cloud, aws, "tutorial")?;
+        for changed in [false, true] {
+            tofu(&format!("apply -auto-approve -var=changed={changed}"))?;
+            let pages: BTreeMap<String, String> =
+                serde_json::from_str(&tofu("output -json pages")?)?;
+            for (url, page) in pages {
+                eventually(&format!("{url} serves {page}"), PATIENCE, || {
+                    let served = internet.run(|| {
+                        run(Command::new("curl").args(["-sS", "--max-time", "3", &url]))?.ok()
+                    })?;
+                    ensure!(served.trim() == page, "{served}");
+                    Ok(())
+                })?;
+            }
+            tofu(&format!("plan -detailed-exitcode -var=changed={changed}"))
+                .context("the second plan is not empty")?;
+        }
+        let description = tofu("output -raw amazon_linux")?;
+        ensure!(
+            description.contains("alias of this cloud's image micro"),
+            "{description}"
+        );
+        tofu("destroy -auto-approve -var=changed=true")?;
+        nothing_is_left(cloud)
     })
 }

@@ -1,0 +1,213 @@
+//! Generates the OpenAPI document of the JSON API from the protobuf descriptors and their comments.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use prost_reflect::{
+    DescriptorPool, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
+};
+use serde_json::{Map, Value, json};
+
+use super::format::Format;
+use super::response::CODES;
+use super::{methods, path};
+
+const INTRODUCTION: &str = "Nube's API by the Connect protocol. Every method is a POST with a JSON \
+    body. A request that changes something needs a new UUID as its `request_id`.";
+const STREAM: &str = "The request and each message of the response are in an envelope: a byte of \
+    flags, the length in four bytes, and the JSON. The last has the flag 2, and holds any `error`.";
+
+pub fn document() -> Bytes {
+    static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| generate().to_string().into());
+    DOCUMENT.clone()
+}
+
+/// The schemas of the messages that have been referred to so far, by name.
+struct Schemas(Map<String, Value>);
+
+/// Returns the comment above the element at this path of a file.
+fn comment(file: &FileDescriptor, path: &[i32]) -> String {
+    let mut locations = file
+        .file_descriptor_proto()
+        .source_code_info
+        .iter()
+        .flat_map(|info| &info.location);
+    let text = locations
+        .find(|location| location.path == path)
+        .map(|location| location.leading_comments());
+    Vec::from_iter(text.unwrap_or_default().split_whitespace()).join(" ")
+}
+
+fn described(mut schema: Value, description: String) -> Value {
+    if !description.is_empty() {
+        schema["description"] = description.into();
+    }
+    schema
+}
+
+impl Schemas {
+    /// Returns a reference to a message's schema, and adds that schema if it is new.
+    fn message(&mut self, message: &MessageDescriptor) -> Value {
+        let name = message.full_name();
+        if !self.0.contains_key(name) {
+            // The placeholder ends the recursion of a message that contains itself.
+            self.0.insert(name.to_owned(), Value::Null);
+            let properties = Map::from_iter(
+                message
+                    .fields()
+                    .map(|field| (field.name().to_owned(), self.field(&field))),
+            );
+            let schema = json!({ "type": "object", "properties": properties });
+            self.0.insert(
+                name.to_owned(),
+                described(schema, comment(&message.parent_file(), message.path())),
+            );
+        }
+        json!({ "$ref": format!("#/components/schemas/{name}") })
+    }
+
+    fn field(&mut self, field: &FieldDescriptor) -> Value {
+        let schema = match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                json!({ "type": "object", "additionalProperties": self.value(entry.map_entry_value_field().kind()) })
+            }
+            kind if field.is_list() => json!({ "type": "array", "items": self.value(kind) }),
+            kind => self.value(kind),
+        };
+        described(schema, comment(&field.parent_file(), field.path()))
+    }
+
+    fn value(&mut self, kind: Kind) -> Value {
+        match kind {
+            Kind::Message(message) => self.message(&message),
+            Kind::Enum(choices) => {
+                json!({ "type": "string", "enum": Vec::from_iter(choices.values().map(|value| value.name().to_owned())) })
+            }
+            Kind::Bool => json!({ "type": "boolean" }),
+            Kind::String => json!({ "type": "string" }),
+            Kind::Bytes => json!({ "type": "string", "format": "byte" }),
+            Kind::Double | Kind::Float => json!({ "type": "number" }),
+            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+                json!({ "type": "integer", "format": "int32" })
+            }
+            Kind::Uint32 | Kind::Fixed32 => {
+                json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX })
+            }
+            // JavaScript's numbers cannot hold 64 bits, so protobuf's JSON has these as strings.
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+                json!({ "type": "string", "pattern": "^-?[0-9]{1,19}$" })
+            }
+            Kind::Uint64 | Kind::Fixed64 => json!({ "type": "string", "pattern": "^[0-9]{1,20}$" }),
+        }
+    }
+
+    fn operation(&mut self, method: &MethodDescriptor) -> Value {
+        let format = Format {
+            is_json: true,
+            is_stream: method.is_server_streaming(),
+        };
+        let mut content =
+            |message| json!({ format.content_type(): { "schema": self.message(&message) } });
+        let caller = nube_proto::CALLERS
+            .iter()
+            .find(|(known, _)| *known == path(method));
+        let caller = caller.map(|(_, caller)| *caller).unwrap_or_default();
+        let mut operation = json!({
+            "operationId": method.name(),
+            "tags": [method.parent_service().name()],
+            "x-nube-caller": caller.as_str_name(),
+            "parameters": [{ "$ref": "#/components/parameters/Project" }],
+            "requestBody": { "required": true, "content": content(method.input()) },
+            "responses": {
+                "200": {
+                    "description": if format.is_stream { STREAM } else { "The call has succeeded." },
+                    "content": content(method.output()),
+                },
+                "default": { "$ref": "#/components/responses/Error" },
+            },
+        });
+        if caller == nube_proto::v1::Caller::Anyone {
+            operation["security"] = json!([]);
+        }
+        described(operation, comment(&method.parent_file(), method.path()))
+    }
+}
+
+fn error_response() -> Value {
+    let detail = json!({
+        "type": "object",
+        "properties": {
+            "type": { "type": "string", "description": "A message of `google.rpc`, such as `google.rpc.ErrorInfo`." },
+            "value": { "type": "string", "description": "That message as binary protobuf, in base64." },
+            "debug": { "type": "object", "description": "That message as JSON. `ErrorInfo` has the `reason`." },
+        },
+    });
+    let schema = json!({
+        "type": "object",
+        "properties": {
+            "code": { "type": "string", "enum": CODES.map(|(_, name, _)| name) },
+            "message": { "type": "string" },
+            "details": { "type": "array", "items": detail },
+        },
+    });
+    json!({ "description": "The call has failed.", "content": { "application/json": { "schema": schema } } })
+}
+
+fn generate() -> Value {
+    let pool = DescriptorPool::decode(nube_proto::DESCRIPTORS)
+        .expect("the descriptors are compiled in, and a test reads them");
+    let mut schemas = Schemas(Map::new());
+    let paths = Map::from_iter(
+        methods(&pool).map(|method| (path(&method), json!({ "post": schemas.operation(&method) }))),
+    );
+    let project = json!({
+        "name": crate::auth::PROJECT_METADATA,
+        "in": "header",
+        "description": "The project's name or id. The key of a project needs none.",
+        "schema": { "type": "string" },
+    });
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "Nube", "version": env!("CARGO_PKG_VERSION"), "description": INTRODUCTION },
+        "security": [{ "AccessKey": [] }],
+        "paths": paths,
+        "components": {
+            "securitySchemes": { "AccessKey": { "type": "http", "scheme": "bearer" } },
+            "parameters": { "Project": project },
+            "responses": { "Error": error_response() },
+            "schemas": schemas.0,
+        },
+    })
+}
+
+#[cfg(test)]
+mod test {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn operations_have_unique_ids_their_comments_and_their_schemas() {
+        let document = generate();
+        let paths = document["paths"].as_object().expect("paths");
+        let ids = BTreeSet::from_iter(
+            paths
+                .values()
+                .map(|item| item["post"]["operationId"].as_str()),
+        );
+        assert_eq!(ids.len(), paths.len());
+        assert!(paths.contains_key("/nube.v1.WatchService/Watch"));
+        assert!(!paths.contains_key("/nube.v1.InstanceService/Exec"));
+        assert!(paths.keys().all(|path| path.starts_with("/nube.v1.")));
+        let schemas = &document["components"]["schemas"];
+        let port = &schemas["nube.v1.Listener"]["properties"]["port"];
+        assert_eq!(port["description"], "1 to 65535, unique per protocol.");
+        assert!(
+            schemas
+                .as_object()
+                .expect("schemas")
+                .values()
+                .all(Value::is_object)
+        );
+    }
+}
