@@ -101,14 +101,15 @@ class Balancers(Case):
         self.listener(balancer, forward(group))
         before = self.native()
         redirect = {"Type": "redirect", "RedirectConfig": {"StatusCode": "HTTP_301"}}
-        for code, change in [
+        refusals: list[tuple[str, dict[str, Any]]] = [
             (UNSUPPORTED, {"Protocol": "HTTPS"}),
             (UNSUPPORTED, {"DefaultActions": [redirect]}),
             (UNSUPPORTED, {"DefaultActions": forward(self.targets("other"))}),
             ("UnsupportedProtocol", {"Protocol": "TCP"}),
             ("DuplicateListener", {"Port": 80}),
             ("ValidationError", {"Port": 0}),
-        ]:
+        ]
+        for code, change in refusals:
             request = {"Protocol": "HTTP", "Port": 81, "DefaultActions": forward(group)}
             self.refused(
                 code,
