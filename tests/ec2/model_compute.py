@@ -352,13 +352,12 @@ BASELINES = {
         forms=["InstanceRefreshIds=@refresh"],
         moved="=InstanceRefreshes InstanceRefreshIds=InstanceRefreshes.InstanceRefreshId",
     ),
-    "autoscaling:CreateLaunchConfiguration": creation(
+    "autoscaling:CreateLaunchConfiguration": Baseline(
         CONFIGURATION,
         "configuration",
-        "",
-        *LAUNCH_FORMS[:2],
-        "KeyName=@key_name @key",
-        "SecurityGroups=@group",
+        [*LAUNCH_FORMS[:2], "KeyName=@key_name @key", "SecurityGroups=@group"],
+        shows={"UserData": HAS_USER_DATA},
+        creates=True,
     ),
     "autoscaling:DescribeLaunchConfigurations": listing(
         "LaunchConfigurations", "LaunchConfigurationNames=@configuration"

@@ -7,9 +7,9 @@ PAIR = "InternetGatewayId=@gateway VpcId=@vpc"
 IPAM = "-CidrBlock Ipv4IpamPoolId=ipam-pool-0123456789abcdef Ipv4NetmaskLength=24"
 DESTINATIONS = [
     "DestinationCidrBlock=192.0.2.0/24",
-    "-DestinationCidrBlock DestinationIpv6CidrBlock=::/0",
     "-DestinationCidrBlock DestinationPrefixListId=@list",
 ]
+IPV6_DESTINATION = "-DestinationCidrBlock DestinationIpv6CidrBlock=::/0"
 TARGETS = [
     "-GatewayId NatGatewayId=@nat",
     "-GatewayId InstanceId=@launched",
@@ -123,20 +123,20 @@ BASELINES = {
     "CreateRoute": Baseline(
         f"{ROUTE} GatewayId=@gateway @online",
         "table",
-        DESTINATIONS + TARGETS,
+        [*DESTINATIONS, IPV6_DESTINATION, *TARGETS],
         IN_ROUTES,
     ),
     "ReplaceRoute": Baseline(
         f"{ROUTE} GatewayId=@gateway @nat_route",
         "table",
-        DESTINATIONS + TARGETS,
+        [*DESTINATIONS, f"{IPV6_DESTINATION} @ipv6_route", *TARGETS],
         IN_ROUTES,
         repeats=True,
     ),
     "DeleteRoute": Baseline(
         f"{ROUTE} @route",
         "table",
-        DESTINATIONS,
+        [*DESTINATIONS, f"{IPV6_DESTINATION} -@route @ipv6_route"],
         IN_ROUTES,
         then="length(Routes) == `1`",
         removes=True,
@@ -252,13 +252,17 @@ BASELINES = {
     "DescribeNetworkInterfaces": listing(
         "NetworkInterfaces", "NetworkInterfaceIds=@port", needs="@association"
     ),
-    "CreateNetworkInterface": creation(
+    "CreateNetworkInterface": Baseline(
         "SubnetId=@subnet",
         "prepared",
-        "network-interface",
-        "PrivateIpAddress=10.9.1.10",
-        "PrivateIpAddresses.PrivateIpAddress=10.9.1.10",
-        moved="Groups=Groups.GroupId TagSpecifications.Tags=TagSet",
+        ["PrivateIpAddress=10.9.1.10", "PrivateIpAddresses.PrivateIpAddress=10.9.1.10"],
+        "Groups=Groups.GroupId TagSpecifications.Tags=TagSet",
+        {
+            "Ipv6AddressCount": "length(Ipv6Addresses) == `@value`",
+            "EnablePrimaryIpv6": "(length(Ipv6Addresses) > `0`) == `@value`",
+        },
+        creates=True,
+        tags="network-interface",
     ),
     "DeleteNetworkInterface": deletion("NetworkInterfaceId=@prepared", "prepared"),
     "ModifyNetworkInterfaceAttribute": Baseline(

@@ -65,7 +65,7 @@ STATELESS = {
     "only instances show their token": """CreateLaunchTemplate.ClientToken
         CreateLaunchTemplateVersion.ClientToken ModifyLaunchTemplate.ClientToken
         ModifyInstanceCreditSpecification.ClientToken CreateManagedPrefixList.ClientToken
-        CreateVolume.ClientToken""",
+        CreateVolume.ClientToken CreateNetworkInterface.ClientToken""",
     "the form of the answer": """Latest WithDecryption ResolveAlias
         DescribeAddressesAttribute.Attribute""",
     "adds kinds of items that Nube never has": """AllRegions AllAvailabilityZones

@@ -104,6 +104,10 @@ RESOURCES = {
     "table": ("CreateRouteTable VpcId=@vpc", "RouteTable.RouteTableId"),
     "other_table": ("CreateRouteTable VpcId=@vpc", "RouteTable.RouteTableId"),
     "route": (f"CreateRoute {ROUTE} GatewayId=@gateway @online", ""),
+    "ipv6_route": (
+        "CreateRoute RouteTableId=@table DestinationIpv6CidrBlock=::/0 GatewayId=@gateway @online",
+        "",
+    ),
     "nat_route": (f"CreateRoute {ROUTE} NatGatewayId=@nat", ""),
     "routed": (
         "AssociateRouteTable RouteTableId=@other_table SubnetId=@subnet",

@@ -146,7 +146,7 @@ fn requested_address<'a>(call: &Call<'a>) -> Result<Option<&'a str>> {
     ])?;
     let mut addresses = Vec::from_iter(params.text("PrivateIpAddress"));
     for listed in params.structures("PrivateIpAddresses") {
-        listed.flag("Primary")?;
+        listed.allow_only(&[("Primary", "true")])?;
         addresses.push(listed.required("PrivateIpAddress")?);
     }
     addresses.dedup();

@@ -205,6 +205,8 @@ pub async fn change(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let group = requested(call).await?;
+    // A group has one target group at most, which fits any page.
+    call.params.number::<u32>("MaxRecords")?;
     let show = |arn| xml! { LoadBalancerTargetGroupARN: arn, State: "Added" };
     let arns = arns(call, &group, &target_group::all(call).await?);
     Ok(xml! { LoadBalancerTargetGroups: members(arns.into_iter().map(show)) })

@@ -62,6 +62,11 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let show = |id: &String| {
         xml! {
             InstanceRefreshId: id, AutoScalingGroupName: name(&group), Status: status, Strategy: "Rolling",
+            Preferences: xml! {
+                InstanceWarmup: group.policy.as_ref().and_then(|policy| policy.warmup_seconds),
+                SkipMatching: false, AutoRollback: false,
+                ScaleInProtectedInstances: "Ignore", StandbyInstances: "Ignore",
+            },
             StatusReason: non_empty(&group.problem), InstancesToUpdate: group.outdated,
             PercentageComplete: 100_u32.saturating_sub(remaining_percent),
         }

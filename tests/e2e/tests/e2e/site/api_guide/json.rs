@@ -79,30 +79,32 @@ fn a_connect_client_follows_a_watch() -> Result<()> {
 #[ignore = "suite site"]
 fn schemathesis_finds_no_server_error() -> Result<()> {
     with_tenant(|cloud, tenant| {
-        let mut schemathesis = client(cloud, tenant, "schemathesis")?;
-        schemathesis.args(["run", &format!("{}/openapi.json", tenant.url)]);
-        schemathesis
-            .arg("--tls-verify")
-            .arg(cloud.dir().join("pki/ca.pem"));
-        schemathesis.args([
-            "--header",
-            &format!("Authorization: Bearer {}", key(tenant)?),
-        ]);
-        // A generated project would end nearly every call at its authorization.
-        schemathesis.args(["--header", "x-nube-project: acme"]);
-        schemathesis.args([
+        let fuzz = |options: &[&str]| {
+            let mut schemathesis = client(cloud, tenant, "schemathesis")?;
+            schemathesis.args(["run", &format!("{}/openapi.json", tenant.url)]);
+            let ca = cloud.dir().join("pki/ca.pem");
+            schemathesis.arg("--tls-verify").arg(ca);
+            let authorization = format!("Authorization: Bearer {}", key(tenant)?);
+            schemathesis.args(["--header", &authorization]);
+            // A generated project would end nearly every call at its authorization.
+            schemathesis.args(["--header", "x-nube-project: acme"]);
+            schemathesis.args(["--phases=fuzzing", "--max-examples=25"]);
+            schemathesis.args(["--suppress-health-check=all", "--no-color"]);
+            let finished = run(schemathesis.args(options))?;
+            println!("{}", finished.out);
+            finished.ok().map(drop)
+        };
+        // A stream is framed, so Schemathesis cannot compare it with its schema.
+        let streams = "BackupCluster|DownloadImage|ReadSerialLog|Watch|WatchInstance";
+        fuzz(&[
+            "--checks=not_a_server_error",
+            &format!("--include-operation-id-regex=^({streams})$"),
+        ])?;
+        // The other two would end the key that the calls need.
+        fuzz(&[
             "--checks=not_a_server_error,response_schema_conformance",
-            "--phases=fuzzing",
-            "--max-examples=25",
-        ]);
-        // These would end the key that the other calls need, or never end themselves.
-        schemathesis.args([
-            "--exclude-operation-id-regex",
-            "^(CloseProject|RotateAccessKey|Watch)$",
-        ]);
-        let finished = run(schemathesis.args(["--suppress-health-check=all", "--no-color"]))?;
-        println!("{}", finished.out);
-        finished.ok()?;
+            &format!("--exclude-operation-id-regex=^({streams}|CloseProject|RotateAccessKey)$"),
+        ])?;
         // The key still works, so the calls have reached their handlers.
         tenant.run(r#"curl -fsS --oauth2-bearer "$KEY" --json '{}' "$URL/nube.v1.InstanceService/ListInstances""#).map(drop)
     })
