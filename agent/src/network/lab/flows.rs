@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nube_proto::agent::v1::DesiredNetwork;
 
+use super::guest::uninterrupted;
 use super::wire::{self, range, rule};
 use super::{ELASTIC, Lab, WORLD};
 use crate::host::namespace::Namespace;
@@ -28,9 +29,10 @@ async fn bind(namespace: &Namespace, port: u16) -> UdpSocket {
 #[track_caller]
 fn ask(client: &UdpSocket, to: (Ipv4Addr, u16), server: &UdpSocket) -> IpAddr {
     client.send_to(b"request", to).expect("sent");
-    let (_, source) = server.recv_from(&mut [0; 16]).expect("the request arrives");
+    let (_, source) =
+        uninterrupted(|| server.recv_from(&mut [0; 16])).expect("the request arrives");
     server.send_to(b"answer", source).expect("sent");
-    client.recv_from(&mut [0; 16]).expect("the answer arrives");
+    uninterrupted(|| client.recv_from(&mut [0; 16])).expect("the answer arrives");
     source.ip()
 }
 

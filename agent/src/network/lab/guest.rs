@@ -98,7 +98,7 @@ impl RealGuest {
         receiver.set_read_timeout(Some(within)).expect("set");
         sender.send_to(body, (to.v4(), 0)).expect("sent");
         let mut packet = [0; 128];
-        while let Ok(length) = receiver.recv(&mut packet) {
+        while let Ok(length) = uninterrupted(|| receiver.recv(&mut packet)) {
             if packet[..length].ends_with(body) {
                 return true;
             }
@@ -178,11 +178,22 @@ impl Listener {
     }
 }
 
+/// Repeats a read that a signal has interrupted. The kernel does not restart a read with a timeout,
+/// and any test's child process can cause a signal.
+pub fn uninterrupted<T>(mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match read() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}
+
 /// Whether a byte arrives.
 pub fn passes(from: &mut TcpStream, to: &mut TcpStream, within: Duration) -> bool {
     from.write_all(b"x").expect("written");
     to.set_read_timeout(Some(within)).expect("set");
-    to.read(&mut [0; 64]).is_ok_and(|count| count > 0)
+    uninterrupted(|| to.read(&mut [0; 64])).is_ok_and(|count| count > 0)
 }
 
 pub fn exchange(one: &mut TcpStream, other: &mut TcpStream) -> bool {

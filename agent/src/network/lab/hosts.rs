@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nube_types::net::transit_mac;
 use socket2::{Domain, Socket, Type};
 
-use super::guest::{RealGuest, SILENCE, exchange, passes};
+use super::guest::{RealGuest, SILENCE, exchange, passes, uninterrupted};
 use super::{Lab, LabHost};
 use crate::host::link::Links;
 use crate::host::namespace::Namespace;
@@ -72,13 +72,19 @@ async fn only_a_hosts_own_key_speaks_for_it() {
         let before = dropped().await;
         send(from, outer_address, victim, forged(host)).await;
         ear.set_read_timeout(Some(SILENCE)).expect("set");
-        assert!(ear.recv(&mut [0; 64]).is_err(), "{who} is heard");
+        assert!(
+            uninterrupted(|| ear.recv(&mut [0; 64])).is_err(),
+            "{who} is heard"
+        );
         assert_eq!(dropped().await, before + 1, "{who}");
     }
     // Control: the same frame arrives under the right key.
     send(lab.hosts[0].between_hosts(), honest, victim, forged(honest)).await;
     ear.set_read_timeout(Some(PATIENCE)).expect("set");
-    assert_eq!(ear.recv(&mut [0; 64]).expect("arrives"), 4);
+    assert_eq!(
+        uninterrupted(|| ear.recv(&mut [0; 64])).expect("arrives"),
+        4
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,14 +178,14 @@ async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     lab.hosts[newcomer].is_removed = true;
     lab.sync_networks().await;
     assert!(!passes(&mut near, &mut far, SILENCE), "it was removed");
-    assert_eq!(steady.lost(), 0);
+    assert_eq!(steady.lost(), Vec::<u64>::new());
 }
 
 /// A continuous flow of numbered datagrams from one guest to another.
 struct Steady {
     stop: Arc<AtomicBool>,
     sent: JoinHandle<u64>,
-    heard: JoinHandle<u64>,
+    heard: JoinHandle<BTreeSet<[u8; 8]>>,
 }
 
 impl Steady {
@@ -209,9 +215,9 @@ impl Steady {
             let mut numbers = BTreeSet::new();
             let mut number = [0; 8];
             loop {
-                match ear.recv(&mut number) {
+                match uninterrupted(|| ear.recv(&mut number)) {
                     Ok(_) => drop(numbers.insert(number)),
-                    Err(_) if stop_hearing.load(Ordering::Relaxed) => return numbers.len() as u64,
+                    Err(_) if stop_hearing.load(Ordering::Relaxed) => return numbers,
                     Err(_) => {}
                 }
             }
@@ -219,11 +225,14 @@ impl Steady {
         Self { stop, sent, heard }
     }
 
-    fn lost(self) -> u64 {
+    /// Returns the numbers of the datagrams that did not arrive. The last one sent is 0.
+    fn lost(self) -> Vec<u64> {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.sent.join().expect("sent");
         assert!(sent > 0);
-        sent - self.heard.join().expect("heard")
+        let heard = self.heard.join().expect("heard");
+        let missing = (0..sent).filter(|number| !heard.contains(&number.to_be_bytes()));
+        missing.map(|number| sent - 1 - number).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nube_proto::agent::v1::DesiredSubnet;
 use nube_types::net::transit_address;
 
-use super::guest::{SILENCE, dial, exchange, listen, passes};
+use super::guest::{SILENCE, dial, exchange, listen, passes, uninterrupted};
 use super::wire::{self, balancer, range, rule};
 use super::{ELASTIC, Lab, WORLD};
 
@@ -246,9 +246,9 @@ async fn every_byte_to_and_from_the_world_is_counted_once() {
     let exchange = || {
         for _ in 0..10 {
             socket.send_to(&[1; 100], (WORLD, 9000)).expect("sent");
-            let (_, from) = world.recv_from(&mut [0; 200]).expect("received");
+            let (_, from) = uninterrupted(|| world.recv_from(&mut [0; 200])).expect("received");
             world.send_to(&[2; 40], from).expect("sent");
-            socket.recv_from(&mut [0; 200]).expect("received");
+            uninterrupted(|| socket.recv_from(&mut [0; 200])).expect("received");
         }
     };
     // IP and UDP are 28 bytes of each packet.

@@ -179,7 +179,11 @@ fn a_refused_balancer_leaves_no_address() {
 fn a_disk_below_its_types_size_takes_only_its_own_room_and_costs_nothing_more() {
     let cluster = after([launch(Some(Mib(1_024)))]);
     assert_eq!(cluster.instance(VM).disk, Mib(1_024));
-    assert_eq!(cluster.state.node_use(HOST).disk, Mib(1_024));
+    let usual = after([launch(None)]);
+    assert_eq!(
+        usual.state.node_use(HOST).disk.0 - cluster.state.node_use(HOST).disk.0,
+        usual.instance(VM).disk.0 - 1_024
+    );
     assert!(cluster.state.usage.is_empty());
 }
 
