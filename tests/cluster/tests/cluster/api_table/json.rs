@@ -247,8 +247,7 @@ pub async fn bad_requests(world: &World) -> Result<()> {
         "needs POST",
     )
     .await?;
-    // The declared length is enough for the refusal.
-    let huge = list()?.header("content-length", 5 << 20).body("{");
+    let huge = list()?.body(" ".repeat(5 << 20));
     answers(huge, 429, "at most 4194304 bytes").await?;
     // The parser does not see the body of a caller without permission.
     answers(
