@@ -1,6 +1,8 @@
 //! The rules of cluster version 3 that AWS tutorials need: load balancers with groups and addresses of
 //! their own, disks below their type's size, and a default subnet in each zone.
 
+use nube_billing::Subject;
+use nube_state::billing::usage;
 use nube_state::cluster::version;
 use nube_state::command::{CreateLoadBalancer, UpdateLoadBalancer};
 use nube_state::network::security_group::{Direction, Protocol};
@@ -184,7 +186,11 @@ fn a_disk_below_its_types_size_takes_only_its_own_room_and_costs_nothing_more() 
         usual.state.node_use(HOST).disk.0 - cluster.state.node_use(HOST).disk.0,
         usual.instance(VM).disk.0 - 1_024
     );
-    assert!(cluster.state.usage.is_empty());
+    let has_billed_disk =
+        |cluster: &TestCluster| usage::newest(&cluster.state, Subject::Disk(VM)).is_some();
+    assert!(!has_billed_disk(&cluster));
+    let larger = Mib(usual.instance(VM).disk.0 + 1);
+    assert!(has_billed_disk(&after([launch(Some(larger))])));
 }
 
 #[test]
