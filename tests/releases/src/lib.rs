@@ -4,7 +4,7 @@
 pub mod cluster;
 pub mod encodings;
 pub mod fixture;
-mod https;
+pub mod https;
 pub mod interface;
 pub mod invoiced;
 pub mod listings;

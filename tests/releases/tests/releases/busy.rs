@@ -2,14 +2,16 @@
 //! while it runs. Each new feature then works on its old guests, or says what it needs.
 
 mod networks;
+mod roll;
 
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use nube_release_tests::cluster::{Cluster, isolated};
+use nube_release_tests::invoiced;
+use nube_release_tests::listings::{self, Listings};
 use nube_release_tests::programs::Programs;
 use nube_release_tests::scenario::lines;
-use nube_release_tests::{invoiced, listings};
 
 use crate::VERSION_1;
 use crate::upgrades::{
@@ -47,18 +49,28 @@ fn a_busy_cluster_of_1214e685_is_upgraded_one_process_at_a_time() -> Result<()> 
         }
         let members = cluster.json("scaling-group members workers")?;
         assert_eq!(members["members"].as_array().map(Vec::len), Some(3));
-        for programs in [old.clone(), Programs::current()?] {
-            cluster.programs = programs;
-            listings::compare(cluster, &closed_month)?;
-            for (now, before) in invoice_files(cluster)?.iter().zip(&issued) {
-                let [text, old_text] = [now, before].map(|bytes| String::from_utf8_lossy(bytes));
-                ensure!(now == before, "{old_text:.4000}\nis now\n{text:.4000}");
-            }
-            cluster.verify_bill()?;
-        }
-        Ok(())
+        bills_are_unchanged(cluster, &old, &closed_month, &issued)
     };
     isolated(|| Cluster::new(old.clone())?.check(test))
+}
+
+/// Checks the closed month and its invoice with the release's client, and then with this one.
+fn bills_are_unchanged(
+    cluster: &mut Cluster,
+    old: &Programs,
+    closed_month: &Listings,
+    issued: &[Vec<u8>],
+) -> Result<()> {
+    for programs in [old.clone(), Programs::current()?] {
+        cluster.programs = programs;
+        listings::compare(cluster, closed_month)?;
+        for (now, before) in invoice_files(cluster)?.iter().zip(issued) {
+            let [text, old_text] = [now, before].map(|bytes| String::from_utf8_lossy(bytes));
+            ensure!(now == before, "{old_text:.4000}\nis now\n{text:.4000}");
+        }
+        cluster.verify_bill()?;
+    }
+    Ok(())
 }
 
 fn steps(cluster: &Cluster, text: &str) -> Result<()> {

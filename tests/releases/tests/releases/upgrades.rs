@@ -139,37 +139,6 @@ fn a_running_cluster_of_4ca8fc2_is_upgraded_one_process_at_a_time() -> Result<()
     isolated(|| Cluster::new(old.clone())?.check(test))
 }
 
-#[test]
-#[ignore = "suite releases"]
-fn a_running_cluster_of_7a281577_is_upgraded_by_a_roll() -> Result<()> {
-    let test = |cluster: &mut Cluster| {
-        create(cluster, 2)?;
-        launch_on_both_hosts(cluster)?;
-        let before = guest_processes(cluster)?;
-        cluster.programs = Programs::current()?;
-        // The controllers of a local cluster share one machine, which is named by its address.
-        let restart = format!(
-            "case $1 in node-*) members=$1;; *) members='{controllers}';; esac
-             for member in $members; do
-                 pid=$(cut -d' ' -f1 $NUBE_DIR/$member/pid); kill $pid
-                 while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.1; done
-             done
-             {cloudctl} up",
-            controllers = cluster.controllers().join(" "),
-            cloudctl = cluster.programs.command("cloudctl").get_program().display(),
-        );
-        fs::write(cluster.home().join("restart"), restart)?;
-        cluster.ctl("cluster roll --nube-only -- sh -e restart {}")?;
-        wait_for_version_above(cluster, 2)?;
-        assert_eq!(guest_processes(cluster)?, before);
-        // Only the new agents can empty a host and bring its guests back.
-        cluster.ctl("node maintain node-1")?;
-        cluster.ctl("node maintain node-1 --done")?;
-        cluster.verify_bill().map(drop)
-    };
-    isolated(|| Cluster::new(Programs::release(VERSION_2)?)?.check(test))
-}
-
 /// The steps of a rolling upgrade that need no build of the release.
 #[test]
 #[ignore = "CI"]
@@ -235,11 +204,37 @@ pub fn upgrade_while_running(cluster: &mut Cluster, release: &Release<'_>) -> Re
         .try_for_each(|id| cluster.ssh(id, "true").map(drop))
 }
 
+/// Upgrades a cluster of 0.3.0 with `cluster roll`. No guest may restart.
+pub fn upgrade_by_roll(cluster: &mut Cluster) -> Result<()> {
+    let before = guest_processes(cluster)?;
+    cluster.programs = Programs::current()?;
+    // The controllers of a local cluster share one machine, which is named by its address.
+    let restart = format!(
+        "case $1 in node-*) members=$1;; *) members='{controllers}';; esac
+         for member in $members; do
+             pid=$(cut -d' ' -f1 $NUBE_DIR/$member/pid); kill $pid
+             while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.1; done
+         done
+         {cloudctl} up",
+        controllers = cluster.controllers().join(" "),
+        cloudctl = cluster.programs.command("cloudctl").get_program().display(),
+    );
+    fs::write(cluster.home().join("restart"), restart)?;
+    cluster.ctl("cluster roll --nube-only -- sh -e restart {}")?;
+    wait_for_version_above(cluster, 2)?;
+    assert_eq!(guest_processes(cluster)?, before);
+    Ok(())
+}
+
+/// Returns the process of each instance that is awake, by the instance's id.
 fn guest_processes(cluster: &Cluster) -> Result<BTreeMap<String, Process>> {
     let listed = cluster.json("list")?;
     let instances = listed["instances"].as_array().context("instances")?;
     ensure!(instances.len() >= 4, "{listed}");
-    let processes = instances.iter().map(|instance| {
+    let awake = instances
+        .iter()
+        .filter(|instance| instance["sleep"]["asleep"] != true);
+    let processes = awake.map(|instance| {
         ensure!(instance["state"] == "INSTANCE_STATE_RUNNING", "{instance}");
         let id = instance["id"].as_str().context("an id")?;
         let is_vm = instance["kind"] == "INSTANCE_KIND_MACHINE";
