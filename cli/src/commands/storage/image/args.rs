@@ -17,7 +17,7 @@ pub enum Image {
     ///
     /// For VMs: qcow2, raw, VMDK (also split), VDI, VHD, VHDX, OVA, an OVF, VMware or VirtualBox
     /// folder, a Vagrant box, a Xen XVA, an Incus export. An installer ISO starts with an empty
-    /// disk; answer its questions in `cloudctl console`. Up to four more disks of an OVA or OVF
+    /// disk; answer its questions in `cloudctl screen`. Up to four more disks of an OVA or OVF
     /// folder become the volumes NAME-disk2, NAME-disk3, … The image gets virtio devices if its disk
     /// shows their drivers, and otherwise those that its descriptor names.
     ///

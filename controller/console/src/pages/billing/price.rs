@@ -173,11 +173,10 @@ pub fn resource_title(resource: &str) -> String {
         "exposed-port" => "Exposed port",
         // Invoices use this term.
         "address" => "Elastic address",
-        "backup" => "Backup storage",
         "disk" => "Disk storage",
         "image" => "Image storage",
         "internet-out" => "Internet traffic",
-        "snapshot" => "Snapshot storage",
+        "snapshot" => "Backups and snapshots",
         other => other,
     };
     title.to_owned()

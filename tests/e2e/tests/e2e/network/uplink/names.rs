@@ -7,6 +7,7 @@ mod console;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::browser::Browser;
@@ -219,7 +220,7 @@ fn chats(browser: &Browser, message: &str) -> Result<()> {
 #[ignore = "suite network"]
 fn two_tenants_share_one_address_with_verified_certificates() -> Result<()> {
     site_on(trusting_cloud, |site| {
-        let _authority = Authority::start(site)?;
+        let _authority = Authority::start(site, authority::DAY_SECONDS)?;
         authority::set_domain(site, &[SHOP, CHAT])?;
         publish_two_tenants(site)?;
         passes_every_kind_of_request(site)?;
@@ -265,6 +266,31 @@ fn two_tenants_share_one_address_with_verified_certificates() -> Result<()> {
         answers(site, &[&format!("https://{CHAT}")], "chat\n")?;
         chats(&browser, "with a new agent")?;
         ensure!(site.ctl("uplink show")?.contains(DOMAIN));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "suite network"]
+fn a_name_is_served_without_a_gap_beyond_its_first_certificate() -> Result<()> {
+    /// The renewal is due after two thirds of this time.
+    const VALID_SECONDS: u32 = 60;
+    site_on(trusting_cloud, |site| {
+        let _authority = Authority::start(site, VALID_SECONDS)?;
+        authority::set_domain(site, &[CHAT])?;
+        site.launch_application("chat", "micro-container --node node-1")?;
+        site.open_to("0.0.0.0/0")?;
+        site.ctl(&format!("publish chat {WEB}"))?;
+        let url = format!("https://{CHAT}");
+        answers(site, &["--ipv4", &url], "status=200")?;
+
+        // curl refuses an expired certificate, so the last requests need the second one.
+        let expired_at = Instant::now() + Duration::from_secs(VALID_SECONDS.into());
+        while Instant::now() < expired_at + Duration::from_secs(5) {
+            let answer = fetch(site, &["--ipv4", &url])?;
+            ensure!(answer.contains("status=200"), "{answer}");
+            std::thread::sleep(Duration::from_millis(250));
+        }
         Ok(())
     })
 }

@@ -12,6 +12,8 @@ use crate::site::site::certificate::self_signed;
 use crate::site::site::server::Running;
 
 pub const DOMAIN: &str = "apps.nube.test";
+/// A certificate with this lifetime is not renewed during a test.
+pub const DAY_SECONDS: u32 = 86_400;
 const ACME_PORT: u16 = 14_000;
 const DNS: &str = "127.0.0.1:5353";
 const DNS_CONTROL_PORT: u16 = 5354;
@@ -64,10 +66,11 @@ pub struct Authority {
 }
 
 impl Authority {
-    pub fn start(site: &Site<'_>) -> Result<Self> {
+    /// Starts an authority whose certificates are valid for this long.
+    pub fn start(site: &Site<'_>, valid_seconds: u32) -> Result<Self> {
         Ok(Self {
             _names: name_server(site)?,
-            _pebble: pebble(site)?,
+            _pebble: pebble(site, valid_seconds)?,
         })
     }
 }
@@ -99,7 +102,7 @@ pub fn change_dns(action: &str, record: &serde_json::Value) -> Result<()> {
 }
 
 /// Starts Pebble, and saves its root as `root.pem`.
-pub fn pebble(site: &Site<'_>) -> Result<Running> {
+pub fn pebble(site: &Site<'_>, valid_seconds: u32) -> Result<Running> {
     let dir = site.cloud.scratch();
     let config = json!({ "pebble": {
         "listenAddress": format!("127.0.0.1:{ACME_PORT}"),
@@ -107,6 +110,7 @@ pub fn pebble(site: &Site<'_>) -> Result<Running> {
         "certificate": "trusted.pem",
         "privateKey": "trusted.key",
         "httpPort": 80,
+        "certificateValidityPeriod": valid_seconds,
     }});
     fs::write(dir.join("pebble.json"), config.to_string())?;
     let mut pebble = Command::new("pebble");

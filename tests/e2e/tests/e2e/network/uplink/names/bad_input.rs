@@ -177,7 +177,7 @@ fn certificates_wait_for_the_authority_and_for_the_proof_of_a_domain() -> Result
             doctor.out.contains("certificate") && doctor.out.contains("14000"),
             "{doctor:?}"
         );
-        let _pebble = authority::pebble(site)?;
+        let _pebble = authority::pebble(site, authority::DAY_SECONDS)?;
         eventually("it has a certificate", PATIENCE, || {
             answers(site, &[&format!("https://{WEB_NAME}")], "status=200")
         })?;
