@@ -68,6 +68,7 @@ impl Check {
         }
     }
 
+    /// Sets the projects, servers or disks that the problem affects.
     pub fn affecting(self, affected: String) -> Self {
         Self { affected, ..self }
     }

@@ -19,6 +19,7 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// YAML with more aliases is not checked, because nested aliases expand exponentially.
 const ALIASES_MAX: usize = 2;
 
+/// Returns whether the text begins like one of cloud-init's own formats. A script does not.
 pub fn is_for_cloud_init(text: &str) -> bool {
     let start: String = text.chars().take(PREFIX_CHARS_MAX).collect();
     let start = start.to_ascii_lowercase();

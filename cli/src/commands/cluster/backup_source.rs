@@ -16,10 +16,11 @@ use super::up::layout::binary;
 use crate::output::now_ms;
 use crate::output::progress::Track;
 
-/// `access-key list` shows the rest.
+/// A restore prints this many suspended keys, and refers to `access-key list` for the rest.
 const KEYS_SHOWN_MAX: usize = 20;
 /// The controller's program reports its progress in lines that begin like this.
 const PROGRESS: &str = "copying files";
+/// At most one of those lines is passed on in this time.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
 // No doc comment: clap would show it instead of the command's help.
@@ -51,6 +52,7 @@ pub struct Choice {
     bucket: Bucket,
 }
 
+/// Parses a time, or an age that counts back from now, as Unix milliseconds.
 fn parse_past(text: &str) -> Result<u64, &'static str> {
     match Expiry::parse(text) {
         Ok(Expiry {
@@ -80,10 +82,11 @@ pub struct Restored {
     pub cluster_id: String,
     pub index: u64,
     pub state_hash: String,
+    /// The directory to which the replaced cluster's files were moved.
     pub aside: Option<PathBuf>,
     pub sleeping_keys: Vec<SuspendedKey>,
     pub billing_note: String,
-    /// It is `None` for a single file, which has no image files.
+    /// The number of files that the target lacks. It is `None` for a backup file, which holds none.
     pub lost_files: Option<usize>,
 }
 
@@ -128,7 +131,7 @@ impl Source<'_> {
     pub fn verify(&self, track: &Track<'_>) -> Result<Summary> {
         track.doing("reading the backup");
         let mut show = self.command("backup-show", self.choice.before)?;
-        let backup: Summary = answer(show.arg(self.place), "reading the backup", track)?;
+        let backup: Summary = run_for_json(show.arg(self.place), "reading the backup", track)?;
         track.done(&format!(
             "backup of {} at {}, taken {}",
             backup.cluster_id,
@@ -148,7 +151,7 @@ impl Source<'_> {
         // The old cluster may have written a newer backup meanwhile.
         let mut command = self.command("restore", Some(backup.time_ms))?;
         add_cluster(command.arg("--backup").arg(self.place));
-        let restored: Restored = answer(&mut command, "making the new cluster", track)?;
+        let restored: Restored = run_for_json(&mut command, "making the new cluster", track)?;
         if restored.state_hash != backup.state_hash {
             return Err(Error::failed(
                 "the restored state has another hash than the backup: do not start it",
@@ -158,8 +161,13 @@ impl Source<'_> {
     }
 }
 
-/// Runs the command, shows its progress and warnings, and parses its short answer.
-fn answer<T: DeserializeOwned>(command: &mut Command, what: &str, track: &Track<'_>) -> Result<T> {
+/// Runs the command, shows its progress, and parses its output. If it fails, its other messages
+/// become the error's details.
+fn run_for_json<T: DeserializeOwned>(
+    command: &mut Command,
+    what: &str,
+    track: &Track<'_>,
+) -> Result<T> {
     command.stdin(Stdio::null()).stderr(Stdio::piped());
     let output = tempfile::tempfile().context(what)?;
     let mut child = command

@@ -11,7 +11,7 @@ use crate::output::progress::Progress;
 #[derive(Debug, Clone)]
 pub struct Controller {
     pub member: Member,
-    /// It answers, and has caught up with the log.
+    /// Whether the controller answers, and has caught up with the log.
     pub is_good: bool,
 }
 
@@ -32,6 +32,7 @@ pub enum Quorum {
 }
 
 impl Controllers {
+    /// Asks every controller, and leaves out members that are being removed. Fails without a leader.
     pub async fn survey(client: &Client) -> Result<Self> {
         let answers = survey::ask_all(client).await;
         let view = best_view(&answers).filter(|view| view.leader_id != 0);
@@ -56,6 +57,7 @@ impl Controllers {
         voters.filter(|voter| !leaving.contains(&voter.member.id))
     }
 
+    /// Returns what becomes of the quorum while the members with the ids `leaving` are down.
     pub fn quorum_without(&self, leaving: &[u64]) -> Quorum {
         let majority = self.voters_besides(&[]).count() / 2 + 1;
         let (good, bad): (Vec<_>, Vec<_>) = self
@@ -68,7 +70,7 @@ impl Controllers {
         }
     }
 
-    /// Makes another controller lead if one of those that leave does, and if there is a good one.
+    /// If the leader is among `leaving`, transfers leadership to a good voter that stays, if any.
     pub async fn hand_over(
         &self,
         client: &Client,

@@ -124,6 +124,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     next_steps(app, &cluster.id, &node, &link, &suggestions)
 }
 
+/// Opens a client with the configuration that `init` has installed, whatever the current context is.
 fn own_client(app: &App) -> Result<Client> {
     crate::client::open(&Global {
         config: Some(home("client.toml")),
@@ -250,7 +251,7 @@ fn refuse_other_address(args: &Init) -> Result<()> {
     Err(Error::usage(text).hint("leave out --address and --port"))
 }
 
-/// Describes a cluster of one controller and no hosts.
+/// Adds the arguments with which `cloud-controller` writes a cluster of one controller and no hosts.
 fn add_cluster_arguments(command: &mut Command, address: SocketAddr, dir: &Path) {
     let ip = address.ip().to_string();
     let port = address.port().to_string();
@@ -260,7 +261,7 @@ fn add_cluster_arguments(command: &mut Command, address: SocketAddr, dir: &Path)
     command.arg("--dir").arg(dir);
 }
 
-/// Has a cluster written to a temporary directory, then renames that to `STAGED`.
+/// Lets `write` put a cluster's files into a temporary directory, then renames that to `STAGED`.
 fn stage<T>(write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let partial = home(&format!("{STAGED}.new"));
     let what = format!("`{}`", partial.display());

@@ -72,6 +72,7 @@ pub async fn run(app: &App, client: &Client, args: Maintain) -> Result<()> {
         })
 }
 
+/// Puts the host into maintenance, and follows the moves that empty it.
 pub async fn begin(
     client: &Client,
     host: &str,
@@ -95,6 +96,7 @@ pub async fn begin(
     Ok(moves)
 }
 
+/// Ends the host's maintenance, and follows the moves that bring its servers back.
 pub async fn end(client: &Client, host: &str, wait: Wait) -> Result<MaintenanceMoves> {
     let request = EndMaintenanceRequest {
         request_id: client.request_id(),

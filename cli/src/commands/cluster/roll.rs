@@ -4,7 +4,8 @@
 //! check the quorum ─► hand over ─► empty ─► command ─► wait until healthy ─► bring back
 //! ```
 //!
-//! Every step is safe to repeat, and `record` remembers the command's, so a roll can be resumed.
+//! A roll can be resumed: `record` remembers how far the operator's command got, and every other
+//! step is safe to repeat.
 
 mod machine;
 mod record;
@@ -28,13 +29,14 @@ use crate::commands::App;
 use crate::complete;
 use crate::output::progress::{Progress, warn};
 
+/// In the operator's command, this stands for the machine's name.
 const PLACEHOLDER: &str = "{}";
 /// `ssh` exits with this code when its connection breaks.
 const CONNECTION_BROKEN: i32 = 255;
 const POLL: Duration = Duration::from_millis(500);
 /// A controller that has just restarted needs a few seconds to catch up.
 const QUORUM_WAIT: Duration = Duration::from_secs(20);
-const RESUME: &str = "the roll has stopped; repeat the command to continue with this machine";
+const RESUME_HINT: &str = "the roll has stopped; repeat the command to continue with this machine";
 
 /// Run a command for each host in turn, with its servers out of the way.
 ///
@@ -160,15 +162,15 @@ impl Roller<'_> {
         let has_rebooted = host.is_some_and(|host| host.boot_id != turn.boot_id);
         let is_past_command =
             turn.has_command_ended || (turn.has_command_begun && self.args.reboot && has_rebooted);
-        let empties = machine.host.is_some() && !self.args.nube_only;
+        let must_empty = machine.host.is_some() && !self.args.nube_only;
         if !is_past_command {
             self.check_quorum(machine).await?;
             self.record.store(&turn)?;
-            if empties {
+            if must_empty {
                 self.progress.print(&format!("{name}: emptying"));
                 maintenance::begin(self.client, name, self.args.cold, Wait::default()).await?;
             }
-            // Emptying can take hours.
+            // Emptying can take hours, so the quorum is checked again.
             let controllers = self.check_quorum(machine).await?;
             if let Some(warning) = controllers
                 .quorum_without(&machine.controllers)
@@ -190,13 +192,14 @@ impl Roller<'_> {
             self.record.store(&turn)?;
         }
         self.await_health(machine, &turn).await?;
-        if machine.host.is_some() && (empties || self.is_in_maintenance(machine).await?) {
+        if machine.host.is_some() && (must_empty || self.is_in_maintenance(machine).await?) {
             maintenance::end(self.client, name, Wait::default()).await?;
         }
         self.progress.print(&format!("{name}: done"));
         self.record.complete(name)
     }
 
+    /// Fetches the current state of the machine's host, if it has one.
     async fn host(&self, machine: &Machine) -> Result<Option<Node>> {
         match &machine.host {
             Some(host) => node::get(self.client, host.id.clone()).await.map(Some),
@@ -243,7 +246,7 @@ impl Roller<'_> {
         if status.success() || (self.args.reboot && status.code() == Some(CONNECTION_BROKEN)) {
             return Ok(());
         }
-        Err(Error::failed(format!("the command for {machine} failed ({status})")).hint(RESUME))
+        Err(Error::failed(format!("the command for {machine} failed ({status})")).hint(RESUME_HINT))
     }
 
     async fn await_health(&self, machine: &Machine, turn: &Turn) -> Result<()> {
@@ -269,7 +272,7 @@ impl Roller<'_> {
                     "{} is not healthy after {seconds} s: {reported}",
                     machine.name
                 );
-                return Err(Error::new(Exit::Unavailable, text).hint(RESUME));
+                return Err(Error::new(Exit::Unavailable, text).hint(RESUME_HINT));
             }
         }
     }

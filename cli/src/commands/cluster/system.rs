@@ -304,7 +304,8 @@ pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
     })
 }
 
-/// Guests must stop too if the host's id changes, because their cgroups and devices are named after it.
+/// Stops the agent's service. Guests must stop too if the host's id changes, because their cgroups
+/// and devices are named after it.
 pub fn stop_agent(with_guests: bool) -> Result<()> {
     let mut command = Command::new("systemctl");
     command

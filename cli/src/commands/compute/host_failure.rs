@@ -49,6 +49,7 @@ impl HostFailure {
         })
     }
 
+    /// Returns 0 without `--restore-delay`, which the API takes as not given.
     pub fn delay_seconds(&self) -> u32 {
         self.restore_delay.unwrap_or_default()
     }

@@ -137,7 +137,7 @@ pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -
     change_targets(app, &client, (action, force), &args, targets).await
 }
 
-/// A label can match more than its user expects, so that deletion must be confirmed.
+/// Deletes instances. A label can match more than the user expects, so a deletion by label asks first.
 pub async fn delete(app: &App, args: args::Delete) -> Result<()> {
     let client = app.client()?;
     let selection = &args.change.selection;
@@ -188,7 +188,8 @@ async fn change_targets(
     print_changed(app, changed)
 }
 
-/// JSON has a single named instance without a list around it.
+/// Prints the changed instances, then fails if any other did not change. A single instance that was
+/// chosen by name is printed without a list around it.
 pub fn print_changed(app: &App, changed: Changed) -> Result<()> {
     let verdict = changed.verdict();
     let revisions = changed.instances.iter().map(|instance| instance.revision);

@@ -34,8 +34,8 @@ pub struct Changed {
     pub instances: Vec<Instance>,
     /// The names of those that could not be changed.
     failed: Vec<String>,
-    /// With names, the first error ends the command. With labels it goes on, because the user cannot
-    /// leave out the instance that has failed.
+    /// Whether labels chose the instances. An error then does not end the command, because the user
+    /// cannot leave out the instance that has failed.
     pub is_by_label: bool,
 }
 
@@ -82,6 +82,7 @@ impl Selection {
         !self.labels.is_empty()
     }
 
+    /// Returns the named instances without a lookup, or else those with the labels, sorted by name.
     pub async fn targets(&self, client: &Client) -> Result<Vec<Target>> {
         if !self.is_by_label() {
             let named = |name: &String| Target {

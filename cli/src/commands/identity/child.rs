@@ -81,6 +81,7 @@ pub fn print(app: &App, children: Vec<Child>, table: fn(Style, &[Child]) -> Stri
     )
 }
 
+/// Fails if the user has given no limit or quota to change.
 pub fn require_change(settings: &Settings) -> Result<()> {
     if *settings == Settings::default() {
         return Err(

@@ -79,7 +79,8 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
     }
 }
 
-/// An address selects the person's whole team, so a question names the teams.
+/// Describes the children for a confirmation. It names teams, because one person's address selects
+/// the whole team.
 fn describe(children: &[Child]) -> String {
     const NAMED_MAX: usize = 5;
     let titles = Vec::from_iter(children.iter().take(NAMED_MAX).map(title)).join(", ");

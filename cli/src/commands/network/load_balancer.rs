@@ -90,6 +90,7 @@ fn update_request(client: &Client, args: Update) -> UpdateLoadBalancerRequest {
     }
 }
 
+/// Leaves out the empty name, with which `--security-group ''` asks for no groups.
 fn named_groups(options: &Options) -> Vec<String> {
     options
         .security_groups

@@ -16,7 +16,7 @@ use crate::commands::App;
 use crate::complete;
 use crate::output::progress::Progress;
 
-/// An authority normally needs a few seconds, but other names may be ahead.
+/// A certificate authority normally needs a few seconds, but other names may be ahead in the queue.
 const CERTIFICATE_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Give a web server a name with HTTPS, and print its URL.

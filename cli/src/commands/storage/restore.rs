@@ -101,12 +101,14 @@ fn show_disks(disks: &[RestoredDisk]) {
     eprint!("{}", table::list(Style::default(), disks));
 }
 
+/// Returns what the recovery of a node would restore and lose. It changes nothing.
 pub async fn preview(client: &Client, node: String, from_image: bool) -> Result<RecoveryPlan> {
     client
         .call("plan recovery", PreviewRecoveryRequest { node, from_image })
         .await
 }
 
+/// Prints a recovery's disks and its other effects to standard error.
 pub fn show_plan(plan: &RecoveryPlan) {
     if !plan.disks.is_empty() {
         show_disks(&plan.disks);

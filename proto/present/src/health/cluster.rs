@@ -189,6 +189,7 @@ pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
     views.max_by_key(|view| (view.answered_by == view.leader_id, view.applied_index))
 }
 
+/// Returns whether the member counts towards the quorum.
 pub fn votes(member: &Member) -> bool {
     member.role() != MemberRole::Learner && !member.joining
 }

@@ -35,8 +35,8 @@ pub fn check(load: &Load) -> Vec<Check> {
     checks
 }
 
-/// Returns those of the checks that are problems. The others sum up, or describe a lasting choice
-/// such as emulation. It needs only the instances that are not plainly running or stopped.
+/// Returns the checks that are problems. It leaves out those that sum up others, or describe a lasting
+/// choice such as emulation. `load` may omit the instances that are plainly running or stopped.
 pub fn problems(load: &Load) -> Vec<Check> {
     let mut checks = check(load);
     let is_summary = |check: &Check| ["nodes", "isolation"].contains(&check.name.as_str());

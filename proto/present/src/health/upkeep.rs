@@ -32,7 +32,7 @@ pub(super) const NAMES: [&str; 9] = [
 /// Three weeks leave time to get a new certificate.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
 
-/// Takes each failing schedule's disk, as `PROJECT/NAME`, and its problem.
+/// Warns of failing backup schedules. `failing` has each one's disk, as `PROJECT/NAME`, and its problem.
 pub fn disk_backups(failing: &[(String, String)]) -> Option<Check> {
     let (_, first_problem) = failing.first()?;
     let found = format!(
@@ -44,7 +44,7 @@ pub fn disk_backups(failing: &[(String, String)]) -> Option<Check> {
     Some(Check::warn(AREA, DISK_BACKUPS, found, todo).affecting(disks))
 }
 
-/// Takes the number of damaged files, and the images and backups that need them.
+/// Reports `count` files without an intact copy. `users` are the images and backups that need them.
 pub fn damaged_files(count: usize, users: &[String]) -> Option<Check> {
     let found = format!(
         "no controller has an intact copy of {}",
@@ -56,6 +56,7 @@ pub fn damaged_files(count: usize, users: &[String]) -> Option<Check> {
     (count > 0).then(|| Check::fail(AREA, DAMAGED_FILES, found, todo).affecting(users))
 }
 
+/// Returns a check if the cluster's own backups are paused, or the last attempt has failed.
 pub fn cluster_backups(schedule: &ClusterBackupSchedule) -> Option<Check> {
     if schedule.paused {
         let todo = "unless this cluster is a trial, run `cloudctl cluster backup-schedule resume`";
@@ -87,7 +88,7 @@ pub fn certificate(name: &str, expires_at_ms: u64, now_ms: u64, todo: &str) -> O
     }
 }
 
-/// Takes the name and the last error of each of the cluster's webhooks that has undelivered messages.
+/// Warns of the cluster's webhooks with undelivered messages. `failing` has each name and last error.
 pub fn webhooks(failing: &[(String, String)]) -> Option<Check> {
     let (_, first_error) = failing.first()?;
     let names = named(failing.iter().map(|(name, _)| name.as_str()));
@@ -100,6 +101,7 @@ pub fn webhooks(failing: &[(String, String)]) -> Option<Check> {
     ))
 }
 
+/// Warns if the leader's calls of the heartbeat URL are paused or fail.
 pub fn heartbeat(is_paused: bool, error: Option<&str>) -> Option<Check> {
     let (found, todo) = match (is_paused, error) {
         (true, _) => (
@@ -112,7 +114,8 @@ pub fn heartbeat(is_paused: bool, error: Option<&str>) -> Option<Check> {
     Some(Check::warn(AREA, HEARTBEAT, found, todo))
 }
 
-/// Takes whether the proxy's host answers, and each name whose orders fail, with its problem.
+/// Returns the most serious problem of the published names. `has_edge` is whether the proxy's host
+/// answers. `failing` has each name whose certificate orders fail, with its problem.
 pub fn published_names(
     domain: &SharedDomain,
     has_edge: bool,

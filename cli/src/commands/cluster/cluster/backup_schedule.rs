@@ -111,6 +111,7 @@ async fn set(client: &Client, args: Set) -> Result<ClusterBackupSchedule> {
     }
 }
 
+/// Waits for the first backup attempt after a change, and fails if that attempt does.
 /// The leader ends an attempt that makes no progress, so this wait needs no limit of its own.
 async fn await_attempt(
     client: &Client,

@@ -20,7 +20,7 @@ use crate::config::Locations;
 use crate::output::now_ms;
 use crate::output::progress::warn;
 
-/// The command itself waits meanwhile, and a later one tries again.
+/// An automatic renewal delays the user's command, so it gives up early. A later command tries again.
 const RENEWAL_MAX: Duration = Duration::from_secs(3);
 
 pub async fn renew(app: &App) -> Result<()> {
@@ -74,6 +74,7 @@ async fn replace(global: &Global) -> Result<Option<u64>> {
     Ok(Some(identity.life().expires_s * 1_000))
 }
 
+/// Returns the context's TLS files, or `None` if it has no certificate.
 fn files(global: &Global) -> Result<Option<Files>> {
     let profile = Locations::from_options(global)?.read()?;
     let ca = profile.ca;
@@ -87,8 +88,8 @@ fn files(global: &Global) -> Result<Option<Files>> {
         }))
 }
 
-/// Renews the context's certificate if that is due. Files that cannot be read are left to the command,
-/// which reports them, and those that cannot be written to `doctor`.
+/// Renews the context's certificate if that is due. It skips files that it cannot read, which the
+/// command itself reports, and files that it cannot write, which `doctor` reports.
 pub async fn renew_if_due(global: &Global) {
     let Ok(Some(files)) = files(global) else {
         return;

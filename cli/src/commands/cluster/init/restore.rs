@@ -72,6 +72,7 @@ pub async fn run(app: &App, args: &Init, source: &Source<'_>) -> Result<()> {
     app.output.value(&answer, |_| view(&backup, &restored))
 }
 
+/// Moves the old controller's files into a new directory `before-restore-N`, and returns its path.
 fn put_aside() -> io::Result<PathBuf> {
     let mut candidates = (1..=u32::MAX).map(|number| home(&format!("before-restore-{number}")));
     let aside = candidates

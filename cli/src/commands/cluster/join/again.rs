@@ -18,7 +18,7 @@ use crate::commands::App;
 const STAGING: &str = "joining";
 
 /// Redeems the token, and replaces the identity in `dir`. Also returns the path of the configuration.
-/// Before that, `stop` is called with whether the host's id changes.
+/// `stop` must stop the agent before the replacement. Its argument is whether the host's id changes.
 pub async fn enroll_again(
     app: &App,
     dir: &Path,
@@ -52,6 +52,7 @@ pub async fn enroll_again(
     Ok((answer, config))
 }
 
+/// The values of an agent's configuration that may change, with their positions in its text.
 #[derive(Deserialize)]
 struct Identity {
     node_id: Spanned<Value>,
@@ -78,7 +79,7 @@ fn with_identity(
             Value::from(answer.controllers.clone()),
         ));
     }
-    // A change shifts the text after it.
+    // A change shifts the text after it, so the last one is made first.
     changes.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
     for (span, value) in changes {
         text.replace_range(span, &value.to_string());

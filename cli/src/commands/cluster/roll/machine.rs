@@ -85,7 +85,7 @@ pub struct Watch<'a> {
     machine: &'a Machine,
     turn: &'a Turn,
     expects_reboot: bool,
-    /// Cluster time at the first answer. Only a later heartbeat shows that the agent runs.
+    /// The cluster time of the first check. Only a later heartbeat shows that the agent runs.
     since_ms: Option<u64>,
     /// A machine without an agent reports no boot ID, so its controllers' absence shows the reboot.
     has_been_down: bool,
@@ -108,7 +108,7 @@ impl<'a> Watch<'a> {
         "the cluster does not answer".to_owned()
     }
 
-    /// Returns why the machine is not healthy yet.
+    /// Returns why the machine is not healthy yet, or `None` once it is.
     pub async fn obstacle(&mut self, client: &Client) -> Result<Option<String>> {
         let controllers = Controllers::survey(client).await?;
         let mut own = controllers
@@ -136,10 +136,11 @@ impl<'a> Watch<'a> {
             return Ok(Some("its agent has not reported".to_owned()));
         }
         let mut problems = host.problems.iter();
-        let new = problems
+        let new_problem = problems
             .find(|problem| problem.avoided && !self.turn.old_problems.contains(&problem.check));
         let impairment = Some(host.impairment.clone()).filter(|cause| !cause.is_empty());
-        Ok(new.map(|problem| problem.cause.clone()).or(impairment))
+        let cause = new_problem.map(|problem| problem.cause.clone());
+        Ok(cause.or(impairment))
     }
 }
 

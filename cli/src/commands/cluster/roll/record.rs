@@ -19,6 +19,7 @@ const RESUMABLE_MS: u64 = 3 * 86_400_000;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Turn {
     pub machine: String,
+    /// The host's boot ID before the command. It is empty for a machine without an agent.
     pub boot_id: String,
     /// The checks that had failed before the command, which the roll does not wait for.
     pub old_problems: Vec<String>,
@@ -37,7 +38,7 @@ struct Content {
 pub struct Record {
     path: PathBuf,
     content: Content,
-    /// Two rolls at once could take a majority down.
+    /// The lock keeps a second roll out, because two at once could take a majority down.
     _lock: File,
 }
 
@@ -55,7 +56,8 @@ impl Turn {
 }
 
 impl Record {
-    /// Another command must run on every machine, but starts with the one that was left half done.
+    /// Locks and reads the cluster's record. If it is too old or is of another command, no machine
+    /// counts as done, but the one whose turn was interrupted still comes first.
     pub fn open(dir: &Path, cluster_id: &str, command: &[String]) -> Result<Self> {
         let id: String = cluster_id.chars().filter(char::is_ascii_hexdigit).collect();
         let path = dir.join(format!("roll-{id}.json"));
@@ -95,6 +97,7 @@ impl Record {
         &self.content.done
     }
 
+    /// Returns the machine's turn if it has begun and is not complete.
     pub fn turn_of(&self, machine: &str) -> Option<&Turn> {
         self.content
             .turn

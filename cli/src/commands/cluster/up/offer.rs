@@ -32,6 +32,7 @@ pub async fn ways_in(client: &Client, dir: &Path, cluster: &LocalCluster) {
     }
 }
 
+/// Runs `offer` unless the file `mark` exists, and creates that file when it has succeeded.
 async fn once(mark: &Path, offer: impl Future<Output = Result<()>>) -> Result<()> {
     if !mark.exists() {
         offer.await?;

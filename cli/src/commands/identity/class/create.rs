@@ -72,8 +72,8 @@ async fn apply(
     let track = progress.track(&spec.name);
     track.doing("applying the plan");
     let mut reported = 0;
-    let report = |left: &ClassPlan| {
-        let done = total.saturating_sub(left.changes.len());
+    let report = |remaining: &ClassPlan| {
+        let done = total.saturating_sub(remaining.changes.len());
         if done > reported {
             reported = done;
             track.done(&format!("{done} of {}", plural(total, "change")));
@@ -84,9 +84,11 @@ async fn apply(
     Ok(())
 }
 
-/// Anyone who has a link can take that person's place, so the file is private.
+/// Writes the invitations' links as CSV. Anyone who has a link can take that person's place, so the
+/// file is private.
 pub fn save_links(children: &[Child], path: &Path) -> Result<()> {
     let rows = links(children);
+    // The first row is the header.
     let count = rows.len().saturating_sub(1);
     if count == 0 {
         warn("you have no open invitations to pass on, so no file was written");

@@ -29,7 +29,7 @@ pub async fn run(app: &App, client: &Client, args: Delete) -> Result<()> {
         name: name.clone(),
         protected_instances: args.protected,
     };
-    // The dry run brings refusals and warnings before the question.
+    // A dry run shows refusals and warnings before the user is asked to confirm.
     match in_project.call("delete project", request.clone()).await {
         Err(error) if error.reason() == "PROTECTED" => {
             let flags = contents.protected_instances.join(" --protected ");
@@ -45,7 +45,7 @@ pub async fn run(app: &App, client: &Client, args: Delete) -> Result<()> {
     request.request_id = client.request_id();
     let mut operation = in_project.call("delete project", request).await?;
     match follow_all(&in_project, std::slice::from_mut(&mut operation), args.wait).await {
-        // The last step deletes the project that is asked, and perhaps the caller's credentials.
+        // The last step deletes the project that the polls go to, and perhaps the caller's credentials.
         Err(error) if error.is_unauthenticated() || error.exit() == Exit::NotFound => {
             operation.set_state(OperationState::Succeeded);
             operation.set_step(OperationStep::Unspecified);

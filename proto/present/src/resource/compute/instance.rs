@@ -37,10 +37,10 @@ pub fn state(instance: &Instance) -> Value {
 
 /// Names what the root disk was made from. A snapshot's image has only a generated name.
 pub fn image_title(instance: &Instance) -> String {
-    let digits = instance.image_id.rsplit('-').next();
+    let id_digits = instance.image_id.rsplit('-').next();
     match instance.snapshot_name.as_str() {
         // The image outlives a deleted snapshot.
-        "" if instance.image_name.strip_prefix("snapshot-") == digits => "a snapshot".to_owned(),
+        "" if instance.image_name.strip_prefix("snapshot-") == id_digits => "a snapshot".to_owned(),
         "" => instance.image_name.clone(),
         snapshot => format!("snapshot {snapshot}"),
     }

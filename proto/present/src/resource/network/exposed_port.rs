@@ -17,7 +17,7 @@ pub fn public(exposed: &ExposedPort) -> String {
     format!("{}:{}", exposed.public_address, exposed.public_port)
 }
 
-/// Returns the question whether traffic from the internet arrives at the port.
+/// Builds the request that asks whether traffic from the internet arrives at the port.
 pub fn path_from_internet(exposed: &ExposedPort) -> ExplainPathRequest {
     ExplainPathRequest {
         from: "internet".to_owned(),

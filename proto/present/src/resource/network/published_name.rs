@@ -6,7 +6,7 @@ use nube_types::InstanceId;
 use crate::text::{or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
-/// Returns the question whether a request from the internet arrives at the name's target.
+/// Builds the request that asks whether traffic from the internet arrives at the name's target.
 pub fn path_from_internet(published: &PublishedName) -> ExplainPathRequest {
     ExplainPathRequest {
         from: "internet".to_owned(),

@@ -5,7 +5,7 @@ use nube_proto::v1::{DiskFill, RestoredDisk};
 use crate::text::{age, or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
-/// Returns `root disk`, or the volume's name.
+/// Returns `root disk` or `volume NAME`.
 pub fn disk_name(disk: &RestoredDisk) -> String {
     match disk.volume_name.as_str() {
         "" => "root disk".to_owned(),

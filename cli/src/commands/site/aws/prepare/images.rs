@@ -6,8 +6,8 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_proto::v1::{self, AwsSettings};
 
-/// Pairs of an alias and the start of the name of the image that fits it best. A name answers the
-/// lookups with wildcards, and a pattern those of one particular build.
+/// Pairs of an alias and the start of the name of the image that fits it best. An alias that is a
+/// plain name answers lookups with wildcards. One that is a pattern answers lookups of an exact build.
 const LOOKUPS: &[(&str, &str)] = &[
     (
         "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-x86_64",
