@@ -41,7 +41,7 @@ pub struct HostHealth {
     pub guest_cpu_features: String,
     pub overlay_address: String,
     pub name: String,
-    /// The overlay addresses of the hosts with which its handshakes fail.
+    /// The overlay addresses of the hosts with which this host's `WireGuard` handshakes fail.
     pub silent_peers: Vec<String>,
 }
 

@@ -113,7 +113,7 @@ async fn measure_host(
     instances.into_iter().map(instance_metrics).collect()
 }
 
-/// Returns one result for each instance, in id order. Without a period, they have no history.
+/// Returns one result for each instance, in id order. Without a period, the results have no history.
 pub async fn measure(
     context: &Context,
     instances: Vec<&Instance>,

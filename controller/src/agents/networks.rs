@@ -70,7 +70,8 @@ fn host(state: &State, node: NodeId) -> Option<OverlayHost> {
     })
 }
 
-/// A host refuses a load balancer without listeners, which has nothing to forward anyway.
+/// Returns the network's load balancers that have listeners. A host would refuse the others, which
+/// have nothing to forward anyway.
 fn listening_balancers(state: &State, network: NetworkId) -> impl Iterator<Item = &LoadBalancer> {
     load_balancer::of_network(state, network).filter(|balancer| !balancer.listeners.is_empty())
 }

@@ -1,4 +1,5 @@
-//! What the edge gets for its proxy, apart from the names, which come with their networks.
+//! Builds the settings and certificates for the edge's proxy. The published names are not among
+//! them, because each name is sent with its network.
 
 use nube_proto::agent::v1::{CertificateVersion, FetchedCertificate, ProxySettings};
 use nube_state::State;
@@ -16,7 +17,8 @@ fn wildcard_name(settings: &Settings) -> String {
     format!("*.{}", settings.domain)
 }
 
-/// Returns a host's settings, or `None` if it needs none or would not understand them.
+/// Returns a host's proxy settings, which are empty unless it is the edge. Returns `None` if the
+/// cluster has no record of a proxy, or if the host's agent would not understand the message.
 pub(super) fn settings(state: &State, node: NodeId) -> Option<ProxySettings> {
     let proxy = proxy::current(state)?;
     state

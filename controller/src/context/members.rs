@@ -27,7 +27,7 @@ impl Context {
     }
 }
 
-/// The members table combined with each member's Raft status. While a new cluster's table is still
+/// Combines the members table with each member's Raft status. While a new cluster's table is still
 /// empty, the members come from the configuration.
 fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec<v1::Member> {
     let me = config.id;

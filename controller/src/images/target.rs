@@ -1,10 +1,10 @@
-//! The directory or bucket that holds the cluster's scheduled backups. They share their files.
+//! The directory or bucket that holds the cluster's scheduled backups, which share their files.
 //!
 //! ```text
 //! TARGET/nube-FINGERPRINT/sha256/DIGEST        the state of each backup, images and disk backups
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.json the list that makes a backup complete, written last
 //! ```
-//! The fingerprint is of the cluster secret, so several clusters can share a target.
+//! The fingerprint is that of the cluster secret, so several clusters can share a target.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,8 +24,10 @@ use serde::{Deserialize, Serialize};
 use super::blob::{BlobError, Blobs, Hasher};
 use crate::config::{Bucket, Config};
 
+/// The folder that has one list for each complete backup.
 const LISTS: &str = "backups";
 
+/// Where a target is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Location {
     Directory(PathBuf),
@@ -47,6 +49,7 @@ pub struct List {
     pub files: Vec<String>,
 }
 
+/// One cluster's folder in a target.
 pub struct Target {
     pub files: Blobs,
 }
@@ -61,7 +64,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// Resolves the links in a path, as far as it exists.
+/// Resolves the symbolic links in the part of a path that exists.
 fn resolved(path: &Path) -> PathBuf {
     let existing = path.ancestors().find_map(|start| {
         Some(
@@ -75,7 +78,7 @@ fn resolved(path: &Path) -> PathBuf {
 }
 
 impl Location {
-    /// The error is the rule that the text breaks.
+    /// Parses an absolute path or `s3://BUCKET[/PREFIX]`. The error is a message for the user.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rule = || {
             format!("`{text}` is neither an absolute path without `..` nor s3://BUCKET[/PREFIX]")
@@ -154,7 +157,8 @@ pub async fn copy<E: Into<anyhow::Error>>(
 }
 
 impl Target {
-    /// Sends no request. `fingerprint` is that of the cluster secret.
+    /// Opens the folder of the cluster whose secret has this `fingerprint`. A directory must have
+    /// that folder already, unless `may_create` is set. A bucket gets no request yet.
     pub fn open(
         location: &Location,
         s3: Option<S3>,
@@ -213,6 +217,7 @@ impl Target {
         Ok(Vec::from_iter(BTreeSet::from_iter(times)))
     }
 
+    /// Reads the list of the backup that was taken at this time.
     pub async fn list(&self, time_ms: u64) -> anyhow::Result<List> {
         let path = list_path(time_ms);
         let text = self.files.store.get(&path).await?.bytes().await?;
@@ -229,6 +234,7 @@ impl Target {
         Ok(())
     }
 
+    /// Reads the target's copy of a file, and returns whether it exists and has the right digest.
     pub async fn is_intact(&self, file: &Blob) -> anyhow::Result<bool> {
         let mut data = match self.files.read(&file.sha256, 0).await {
             Err(BlobError::Absent(_)) => return Ok(false),
@@ -241,7 +247,7 @@ impl Target {
         Ok(hasher.finish().await == file.sha256)
     }
 
-    /// Removes all but the newest backups, and then the files that none of those needs.
+    /// Removes all but the newest `keep` backups, and then the files that no remaining backup needs.
     pub async fn expire(&self, keep: usize) -> anyhow::Result<()> {
         let times_ms = self.times_ms().await?;
         let (expired, kept) = times_ms.split_at(times_ms.len().saturating_sub(keep));

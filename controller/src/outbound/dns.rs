@@ -10,7 +10,7 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::net::UdpSocket;
 
 pub const PORT: u16 = 53;
-/// A tenant waits for the answer, and clients give a call up after ten seconds.
+/// All attempts must fit into a tenant's API call, which clients give up after ten seconds.
 const ANSWER_WAIT: Duration = Duration::from_millis(1_500);
 const ATTEMPTS: usize = 3;
 /// A larger datagram could be fragmented.
@@ -21,18 +21,18 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Without a server, it uses those of this host.
+    /// Returns a resolver that asks `server`, or else the servers that this host uses.
     pub async fn new(server: Option<SocketAddr>) -> Self {
         let mut servers = Vec::from_iter(server);
         if servers.is_empty() {
-            // Without the file, the C library asks loopback too.
+            // If the file is missing, only loopback is asked, as the C library does.
             let text = tokio::fs::read_to_string("/etc/resolv.conf")
                 .await
                 .unwrap_or_default();
-            let named = text
+            let configured = text
                 .lines()
                 .filter_map(|line| line.strip_prefix("nameserver"));
-            let addresses = named.filter_map(|address| address.trim().parse::<IpAddr>().ok());
+            let addresses = configured.filter_map(|address| address.trim().parse::<IpAddr>().ok());
             let addresses = addresses.chain([Ipv4Addr::LOCALHOST.into()]);
             servers.extend(addresses.map(|address| SocketAddr::new(address, PORT)));
         }
@@ -85,11 +85,11 @@ async fn ask(server: SocketAddr, query: &Query) -> anyhow::Result<Vec<RData>> {
         .insert(Edns::new())
         .set_max_payload(ANSWER_BYTES_MAX);
 
-    let any: IpAddr = match server {
+    let unspecified: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind((unspecified, 0)).await?;
     socket.connect(server).await?;
     socket.send(&request.to_vec()?).await?;
     let mut bytes = [0; ANSWER_BYTES_MAX as usize];

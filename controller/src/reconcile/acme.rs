@@ -22,10 +22,12 @@ use crate::context::Context;
 use crate::outbound;
 use crate::wire::convert;
 
+/// The longest time that one order or registration may take.
 pub const ORDER_MAX: Duration = Duration::from_secs(180);
 /// The longest rate limit of Let's Encrypt. A longer wait could let the certificate expire.
 const WAIT_SECONDS_MAX: u64 = 7 * 86_400;
 
+/// Returns a client of the authority at `directory`. It writes to `retry_after` at each refusal.
 pub async fn builder(directory: &str, retry_after: &RetryAfter) -> anyhow::Result<AccountBuilder> {
     let client = outbound::client(&Url::parse(directory)?, None)
         .await
@@ -36,6 +38,7 @@ pub async fn builder(directory: &str, retry_after: &RetryAfter) -> anyhow::Resul
     })))
 }
 
+/// Opens the account whose credentials [`register`] has returned.
 pub async fn open(
     context: &Context,
     builder: AccountBuilder,
@@ -57,7 +60,7 @@ pub async fn register(
     directory: &str,
     binding: Option<&AcmeBinding>,
 ) -> anyhow::Result<(Account, ByteVec)> {
-    let new = NewAccount {
+    let request = NewAccount {
         contact: &[],
         terms_of_service_agreed: true,
         only_return_existing: false,
@@ -66,7 +69,7 @@ pub async fn register(
         .map(|binding| external_key(context, binding))
         .transpose()?;
     let (account, credentials) = builder
-        .create(&new, directory.to_owned(), binding.as_ref())
+        .create(&request, directory.to_owned(), binding.as_ref())
         .await?;
     Ok((
         account,
@@ -87,13 +90,13 @@ fn external_key(context: &Context, binding: &AcmeBinding) -> anyhow::Result<Exte
     ))
 }
 
-/// Waits for the validation of an order, and returns the chain and its key. `failed` begins the
-/// error of a failed validation.
+/// Waits for the validation of an order, and returns the chain and its key. If the validation
+/// fails, the error's text starts with `failed`.
 pub async fn finish(order: &mut Order, failed: &str) -> anyhow::Result<(String, String)> {
     let failed = || failed.to_owned();
     let retry_policy = RetryPolicy::new().timeout(ORDER_MAX / 2);
     if order.poll_ready(&retry_policy).await.with_context(failed)? != OrderStatus::Ready {
-        // The challenge has the cause.
+        // The authority reports the cause in the challenge that has failed.
         let mut authorizations = order.authorizations();
         let mut authorization = authorizations.next().await.with_context(failed)??;
         let mut challenges = authorization.refresh().await?.challenges.iter();
@@ -113,7 +116,8 @@ struct Http {
     retry_after: RetryAfter,
 }
 
-/// The seconds that the authority's last refusal asked to wait, or 0. The library drops them.
+/// The seconds that the authority's last refusal asked to wait, or 0. The ACME library does not
+/// pass that header on.
 pub type RetryAfter = Arc<AtomicU32>;
 
 /// Parses `Retry-After`, which is a number of seconds or a date, up to `WAIT_SECONDS_MAX`.

@@ -21,7 +21,7 @@ use crate::setup::backup;
 use crate::{archive, replication};
 
 const POLL: Duration = Duration::from_millis(TICK_MS);
-/// Each backup reads so many of the target's older files, and replaces the damaged ones.
+/// Each backup reads this many of its files back from the target, and replaces the damaged ones.
 const SAMPLED_FILES: usize = 4;
 
 pub async fn run(context: SharedContext) {
@@ -57,6 +57,7 @@ pub async fn run(context: SharedContext) {
     }
 }
 
+/// Returns when the schedule is replaced or removed.
 async fn until_changed(context: &Context, revision: u64) {
     let current =
         || backup_schedule::current(&context.views.now()).map(|schedule| schedule.revision);
@@ -65,7 +66,8 @@ async fn until_changed(context: &Context, revision: u64) {
     }
 }
 
-/// The advice in a [`BlobError`] is about the image store, so it is left out.
+/// Describes a failure for the operator. The advice in a [`BlobError`] is about the image store, so
+/// it is left out.
 fn describe(plan: &Plan, error: &anyhow::Error) -> String {
     let cause = match error.downcast_ref() {
         Some(BlobError::Full(_)) => "it is full; enlarge it, or keep fewer backups".to_owned(),
@@ -135,7 +137,8 @@ async fn back_up(context: &Context, plan: &Plan, term: u64) -> anyhow::Result<()
     target.expire(plan.keep as usize).await
 }
 
-/// Damaged files are a problem of their own, and must not prevent all backups.
+/// Returns the stored files that are not marked as damaged. A damaged file is reported as a problem
+/// of its own, and must not make every backup fail.
 fn intact_files(state: &State) -> Vec<Blob> {
     let mut files = upload::stored(state);
     files.retain(|file| !damage::is_marked(state, file));
@@ -172,7 +175,7 @@ async fn copy_missing(context: &Context, target: &Target, files: Vec<Blob>) -> a
     Ok(())
 }
 
-/// Succeeds also if the cluster has deleted the file meanwhile.
+/// Copies one file to the target. A failure is ignored if the cluster has deleted the file meanwhile.
 async fn copy(context: &Context, target: &Target, file: &Blob) -> anyhow::Result<()> {
     let copying = async {
         let data = replication::read(context, &file.sha256, 0).await;

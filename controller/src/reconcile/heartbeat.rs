@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs while this controller leads, and keeps the error of the last call in `last_error`.
 pub async fn beat(context: &Context, last_error: &watch::Sender<Option<String>>) -> Infallible {
+    // The number is the log index at which the URL was set, so that a new URL is called at once.
     let mut last_call: Option<(u64, Instant)> = None;
     loop {
         sleep(Duration::from_millis(TICK_MS)).await;
@@ -28,7 +29,8 @@ pub async fn beat(context: &Context, last_error: &watch::Sender<Option<String>>)
             last_error.send_replace(None);
             continue;
         };
-        let is_recent = last_call.is_some_and(|(of, at)| of == set_at && at.elapsed() < EVERY);
+        let is_recent = last_call
+            .is_some_and(|(setting, called_at)| setting == set_at && called_at.elapsed() < EVERY);
         // The read proves that a majority still follows this leader.
         if is_recent || context.read().await.is_err() {
             continue;

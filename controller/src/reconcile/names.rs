@@ -22,9 +22,10 @@ use crate::outbound::dns::Resolver;
 const SPREAD: Duration = Duration::from_secs(2);
 /// A round looks at this many overdue names, which bounds its cost after an outage.
 const CANDIDATES_MAX: usize = 256;
-/// No project has this label, because the label of a name contains a hyphen.
+/// No published name can have this label, because their labels all contain a hyphen.
 const PROBE_LABEL: &str = "edge";
 
+/// Registers the ACME account that orders the certificates of all published names.
 pub struct Registrations;
 
 impl Queue for Registrations {
@@ -80,6 +81,7 @@ async fn register(
     })
 }
 
+/// Checks each published name that is due, and orders its certificate if it needs one.
 pub struct Checks;
 
 impl Queue for Checks {
@@ -122,7 +124,8 @@ impl Queue for Checks {
     }
 }
 
-/// A name below the operator's domain needs no proof.
+/// Returns whether DNS has the TXT record which proves that the project owns the name. A name below
+/// the operator's domain needs no proof.
 async fn has_proof(
     context: &Context,
     resolver: &Resolver,
@@ -144,7 +147,8 @@ pub fn edge_name(settings: &Settings) -> String {
     format!("{PROBE_LABEL}.{}", settings.domain)
 }
 
-/// Fails unless the name leads to the proxy. The authority limits failed validations.
+/// Fails unless the name leads to the proxy. This comes before an order, because the authority
+/// limits the number of failed validations.
 async fn check_addresses(
     resolver: &Resolver,
     settings: &Settings,

@@ -21,7 +21,8 @@ use super::{heartbeat, leading_term, propose, until_deposed};
 use crate::context::SharedContext;
 
 const EVERY: Duration = Duration::from_secs(3);
-/// Texts with a count or an age change all the time, so only every so many rounds update them.
+/// A problem's text may have a count or an age, which changes all the time. So a change of the text
+/// alone is recorded only once in this many rounds.
 const ROUNDS_PER_REWORDING: u64 = 20;
 
 /// What is wrong now, for each audience that has a problem.
@@ -76,7 +77,8 @@ async fn follow(
     }
 }
 
-/// Returns the commands that close the hosts on which no guest can start, and open the others.
+/// Returns the commands that mark the hosts on which no guest can start as impaired, and that clear
+/// the mark of the others.
 fn impairments(state: &State, problems_of: impl Fn(NodeId) -> Vec<HostProblem>) -> Vec<Command> {
     let changes = state.hosts().filter_map(|host| {
         let mut problems = problems_of(host.facts.id).into_iter();

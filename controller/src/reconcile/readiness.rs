@@ -13,7 +13,7 @@ use super::{leading_term, propose};
 use crate::context::{Context, SharedContext};
 
 const EVERY: Duration = Duration::from_millis(500);
-/// A silent guest holds its place for this long.
+/// A guest that does not answer occupies one of the `AT_ONCE` probes for this long.
 const ANSWER_WAIT_MS: u32 = 500;
 const AT_ONCE: usize = 16;
 

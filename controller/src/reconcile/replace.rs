@@ -23,8 +23,8 @@ fn is_wanted(instance: &Instance) -> bool {
         && instance.desired == DesiredState::Running
 }
 
-/// Fences unreachable hosts that have instances to replace or restore. `begin` gets a host's fence epoch and
-/// returns the next one once no lease is or can become valid there (see `sessions::lease`).
+/// Fences unreachable hosts that have instances to replace or restore. `begin` gets a host's fence
+/// epoch and returns the next one once no lease is or can become valid there (see `sessions::lease`).
 pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) -> Vec<Command> {
     let needs_fence = |node: &&Node| {
         let silent = !node.reachable && !node.fenced;

@@ -27,6 +27,7 @@ use crate::replication::check;
 
 const EVERY: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
+const INSPECTION_RETRY: Duration = Duration::from_secs(5);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// More checks would only share the controllers' disks, and delay the first restored server.
 const CHECKS_AT_ONCE: usize = 4;
@@ -63,8 +64,8 @@ pub fn is_waiting(operation: &Operation) -> bool {
     operation.as_restore().is_some_and(|job| job.to.is_none())
 }
 
-/// Returns the command that begins or fails a waiting restore, or `None` if it must wait. The files
-/// of the backups `checked` are intact. No I/O.
+/// Returns the command that begins or fails a waiting restore, or `None` if it must wait. `checked`
+/// lists the backups whose files were found intact. No I/O.
 pub fn next(
     state: &State,
     operation: &Operation,
@@ -110,7 +111,8 @@ fn has_busy_host(state: &State, plan: &Plan<'_>) -> bool {
         .any(|host| is_busy(host) && plan.suits(state, host))
 }
 
-/// Returns the command that ends a host's inspection, given what it has. No I/O.
+/// Returns the command that ends a host's inspection, with the displaced disks that its `inventory`
+/// lists. No I/O.
 pub fn inspection(
     state: &State,
     node: NodeId,
@@ -216,7 +218,7 @@ async fn inspect(context: SharedContext, term: u64, node: NodeId) {
         }
         Err(status) => {
             tracing::warn!(%node, "a host gets no work until it lists its disks: {}", status.message());
-            sleep(5 * RETRY).await;
+            sleep(INSPECTION_RETRY).await;
         }
     }
 }
@@ -227,7 +229,7 @@ async fn prepare(context: SharedContext, term: u64, id: OperationId, turns: Arc<
     loop {
         let unchecked = unchecked(&context.views.now(), id, &checked);
         if !unchecked.is_empty() {
-            let _turn = turns.checks.acquire().await;
+            let _permit = turns.checks.acquire().await;
             let files = unchecked.values().flatten().collect();
             match check_files(&context, term, id, files).await {
                 Ok(true) => checked.extend(unchecked.into_keys()),

@@ -15,8 +15,8 @@ use crate::context::{Context, SharedContext};
 use crate::replication::check::{self, Speed};
 
 const LEADER_POLL: Duration = Duration::from_secs(1);
-/// Damage is likeliest after the fault that has made a new leader. So its first pass starts this
-/// soon, and the time from one start to the next then doubles up to [`PASS_S_MAX`].
+/// Damage is likeliest after a fault that has changed the leader. So a new leader starts its first
+/// pass this soon, and the time from one start to the next then doubles up to [`PASS_S_MAX`].
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(10);
 /// A pass reads this much per second on average, or more if it would exceed [`PASS_S_MAX`].
 const BYTES_PER_S: u64 = 256 << 10;
@@ -51,7 +51,8 @@ async fn verify(context: &Context, file: &Blob) {
     }
 }
 
-/// The order is random, so that frequent changes of the leader neglect no file.
+/// Checks every file, in one pass after another. The order is random, so that no file is left out
+/// when the leader changes often.
 async fn read_all(context: &Context) -> Infallible {
     let mut interval = FIRST_PASS_AFTER;
     let mut started_at = Instant::now();
@@ -64,10 +65,10 @@ async fn read_all(context: &Context) -> Infallible {
         let cost = |file: &Blob| file.size_bytes.max(FILE_BYTES_MIN);
         let bytes_per_s = BYTES_PER_S.max(files.iter().map(cost).sum::<u64>() / PASS_S_MAX);
         for file in &files {
-            let share = sleep(Duration::from_millis(cost(file) * 1000 / bytes_per_s));
+            let pacing = sleep(Duration::from_millis(cost(file) * 1000 / bytes_per_s));
             // A file that is gone was deleted since the pass began, or is left to `find_missing`.
             if context.blobs.size(&file.sha256).await.is_ok() {
-                tokio::join!(verify(context, file), share);
+                tokio::join!(verify(context, file), pacing);
             }
         }
     }

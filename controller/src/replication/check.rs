@@ -20,17 +20,18 @@ use crate::wire::stream::chunks;
 
 /// A paced check leaves most of a spinning disk to the Raft log.
 const PACED_BYTES_PER_S: f64 = (32 << 20) as f64;
-/// A peer gets this long for its check, besides the time that the file takes at a slow rate.
+/// A peer gets this long for its check, plus the time to read the file at `PEER_BYTES_PER_S_MIN`.
 const PEER_WAIT: Duration = Duration::from_secs(10);
 const PEER_BYTES_PER_S_MIN: u64 = 4 << 20;
 
+/// How fast a check reads a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speed {
     Full,
     Paced,
 }
 
-/// Reads this controller's copy, and describes what is wrong with it. `None` if it is intact.
+/// Reads this controller's copy, and describes what is wrong with it. Returns `None` if it is intact.
 pub async fn own_damage(
     context: &Context,
     file: &Blob,
@@ -111,7 +112,7 @@ fn other_members(context: &Context) -> Vec<u64> {
         .collect()
 }
 
-/// Has the other controllers check and repair their copies. They share a bucket's only copy.
+/// Has the other controllers check and repair their copies. With a bucket, they have none of their own.
 async fn repair_others(context: &Context, file: &Blob, speed: Speed) {
     if context.config.image_bucket.is_some() {
         return;
@@ -177,11 +178,12 @@ async fn update_mark(
     Ok(damage)
 }
 
+/// Commits changes to the marks of damaged files.
 pub async fn record(context: &Context, marks: MarkFiles) -> Result<(), Status> {
-    let by = (format!("controller/{}", context.config.id), None);
+    let actor = (format!("controller/{}", context.config.id), None);
     let committed = context
         .proposer
-        .submit(by, None, Command::MarkFiles(marks))
+        .submit(actor, None, Command::MarkFiles(marks))
         .await;
     committed.map(drop).map_err(|error| error.status())
 }

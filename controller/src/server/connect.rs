@@ -34,9 +34,9 @@ use crate::wire::status;
 
 const PACKAGE: &str = "nube.v1";
 const OPENAPI_PATH: &str = "/openapi.json";
-/// Nube's own metadata, in both directions, starts with this.
+/// The names of Nube's own headers start with this, in requests and in responses.
 const METADATA_PREFIX: &str = "x-nube-";
-/// Stands for no deadline. It is the longest timeout that the protocol can express.
+/// The longest timeout that the protocol can express. A request without a timeout gets this one.
 const TIMEOUT_MAX: Duration = Duration::from_millis(9_999_999_999);
 
 /// Returns whether a request is for this handler. No route of the console starts with the package.
@@ -48,6 +48,7 @@ pub fn is_for_api<B>(request: &Request<B>) -> bool {
             .is_some_and(|name| name.starts_with(PACKAGE))
 }
 
+/// Answers a request for which [`is_for_api`] is true.
 pub async fn serve(services: InProcess, request: Request<Body>) -> Response<Body> {
     if request.uri().path() == OPENAPI_PATH {
         return response::document(openapi::document());
@@ -84,7 +85,8 @@ fn path(method: &MethodDescriptor) -> String {
     format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
-/// Finds the request's method and format. These refusals have HTTP statuses of their own.
+/// Finds the request's method and format. The error is a whole response, because its HTTP status
+/// does not follow from a gRPC code.
 fn select(request: &Request<Body>) -> Result<(MethodDescriptor, Format), Box<Response<Body>>> {
     let name = request.uri().path().trim_start_matches('/');
     let method = name.split_once('/').and_then(|(service, method_name)| {
@@ -165,6 +167,7 @@ async fn call(
     format: Format,
     request: Request<Body>,
 ) -> Result<tonic::Response<Streaming<Bytes>>, Status> {
+    // The handler's first read sends on `demand`, and the message then arrives through `supply`.
     let (demand, demanded) = oneshot::channel();
     let (supply, supplied) = oneshot::channel();
     let message = futures::stream::once(async move {
@@ -176,7 +179,7 @@ async fn call(
     let reading = async {
         if demanded.await.is_ok() {
             match request::read(method, format, request).await {
-                // If the handler is gone, its call has a result.
+                // Sending fails only if the handler has ended, and its result is returned then.
                 Ok(message) => drop(supply.send(message)),
                 Err(status) => return status,
             }

@@ -267,6 +267,7 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
 /// A browser sends plain HTTP when an address is typed without its scheme, and a program may send
 /// HTTP/1.1 to the API's port. Both get a hint.
 async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<Guarded>> {
+    // Only the console's port answers ACME challenges.
     let is_console = tls
         .config()
         .alpn_protocols
@@ -287,6 +288,7 @@ async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<G
     }
 }
 
+/// Sends a hint and closes the connection. The result is always an error.
 async fn refuse<T>(mut io: impl AsyncRead + AsyncWrite + Unpin, hint: &[u8]) -> io::Result<T> {
     io.write_all(hint).await?;
     io.shutdown().await?;

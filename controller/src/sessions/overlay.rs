@@ -10,13 +10,15 @@ use nube_types::NodeId;
 
 use super::Registry;
 
-/// A host that has just returned is still in the others' reports of silent peers.
+/// A peer counts only when it has been connected for this long, because a host that has just
+/// returned is still in the others' reports of silent peers.
 const CONNECTED_MIN: Duration = Duration::from_secs(150);
+/// A problem's text names at most this many hosts.
 const NAMED_MAX: usize = 5;
 
 impl Registry {
     /// Returns a problem if the host's handshakes fail with hosts that are up. If that holds for
-    /// most of its possible peers, the fault is probably its own, and it is avoided.
+    /// most of its possible peers, the fault is probably its own, and placement avoids the host.
     pub(super) fn overlay_problem(&self, node: NodeId) -> Option<HostProblem> {
         let silent_peers = &self.sessions.get(&node)?.health.as_ref()?.silent_peers;
         if silent_peers.is_empty() {

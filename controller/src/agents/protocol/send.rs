@@ -8,7 +8,7 @@ use crate::agents::proxy;
 use crate::agents::streams::{DesiredStream, NetworkStream};
 
 impl AgentSession {
-    /// Sent before the desired state: a guest's port passes traffic only once its rules are known.
+    /// Call this before `send_desired`: a guest's port passes traffic only once its rules are known.
     pub(super) fn send_networks(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -42,11 +42,11 @@ impl AgentSession {
         out: &mut Vec<Output>,
     ) {
         let ControllerView { state, cache, .. } = controller_view;
-        let (digest, sent) = &mut self.sent_warm;
-        if *digest == state.images.digest() {
+        let (images_digest, sent) = &mut self.sent_warm;
+        if *images_digest == state.images.digest() {
             return;
         }
-        *digest = state.images.digest();
+        *images_digest = state.images.digest();
         let warm = cache.warm_images(state);
         if *sent != warm {
             *sent = warm.clone();

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use tokio::task::JoinHandle;
 
-/// One part is hashed while the caller gets the next. Without the processor's SHA extensions, `ring`
-/// is faster than `sha2`.
+/// Hashes one part of the data while the caller fetches the next. It uses `ring`, which is faster
+/// than `sha2` on a processor without SHA extensions.
 #[derive(Default)]
 pub struct Hasher(Option<JoinHandle<Context>>);
 
@@ -24,12 +24,13 @@ impl Hasher {
         digest
     }
 
+    /// Waits until the previous part is hashed, and returns the state of the hash.
     async fn settle(&mut self) -> Context {
         let Some(task) = self.0.take() else {
             return Context::new(&SHA256);
         };
         match task.await {
-            Ok(state) => state,
+            Ok(context) => context,
             // Only the runtime's shutdown cancels the task, and a wrong digest must not be reported.
             Err(_cancelled) => std::future::pending().await,
         }

@@ -12,8 +12,10 @@ const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
 /// An upload in progress. It must be finished or aborted.
 pub struct Upload {
+    /// This is `None` for an upload to a bucket.
     volume: Option<Volume>,
     writer: WriteMultipart,
+    /// At most this many parts are being written at a time.
     at_once: usize,
     hasher: Hasher,
     sha256: [u8; 32],
@@ -40,6 +42,7 @@ impl Upload {
             synced_bytes: 0,
         }
     }
+
     /// Appends data. Data beyond the declared size is rejected before it is written.
     pub async fn write(&mut self, data: Bytes) -> Result<(), BlobError> {
         self.received_bytes += data.len() as u64;
@@ -52,7 +55,7 @@ impl Upload {
             volume.check(0)?;
         }
         self.hasher.update(data.clone()).await;
-        // Bounds the memory of a fast sender.
+        // This wait limits the memory that a fast sender can fill.
         self.writer.wait_for_capacity(self.at_once).await?;
         self.writer.put(data);
         self.sync_if_due().await

@@ -27,13 +27,13 @@ use crate::sessions::attach::{Attached, FromGuest, Up};
 use crate::wire::status::{self, blob_status};
 use crate::wire::{convert, field};
 
-/// How long a host may take to copy and read a disk, with the wait for its turn.
+/// How long a host may take to copy and read a disk, including the wait for its turn.
 const COPYING_MAX: Duration = Duration::from_secs(4 * 3600);
 /// A host that sends nothing for this long loses its slot.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 const MIB_BYTES: u64 = 1 << 20;
-/// After this long with only dirty bitmaps, a full read checks them.
+/// If a disk was not read in full for this long, its next backup does so to check the dirty bitmap.
 const AUDIT_AFTER_MS: u64 = 7 * 86_400_000;
 
 /// Runs a backup, and records its failure if it fails.
@@ -44,7 +44,7 @@ pub(super) async fn carry_out(context: SharedContext, term: u64, operation: Oper
         id: operation.id,
         done_bytes: 0,
         reported_at: Instant::now(),
-        rest: Bytes::new(),
+        leftover: Bytes::new(),
     };
     if let Err(error) = job.run(&operation).await {
         let fail = Command::FailOperation(operation.id, error.message().to_owned());
@@ -62,7 +62,7 @@ struct Job<'a> {
     done_bytes: u64,
     reported_at: Instant,
     /// Bytes that were received and belong to the next file.
-    rest: Bytes,
+    leftover: Bytes,
 }
 
 fn connection_lost() -> Status {
@@ -95,7 +95,8 @@ fn blob(blob: &v1::Blob) -> Result<Blob, Status> {
 }
 
 /// Returns what the host may reuse of the disk's last backup: the files that are not marked as
-/// damaged. It sends the data of the others again.
+/// damaged. The host sends the data of the others again. The result also says whether the host must
+/// read the whole disk to check its dirty bitmap.
 fn target(state: &State, operation: &Operation) -> BackupTarget {
     let mut target = BackupTarget {
         may_use_bitmap: version::current(state) >= version::V3,
@@ -246,7 +247,8 @@ impl Job<'_> {
         Ok(files)
     }
 
-    /// A new file may equal a damaged one, whose copies it then replaces.
+    /// Checks the new files that are marked as damaged. Such a file has the digest of a damaged one,
+    /// so it repairs the other copies and clears the mark.
     async fn clear_marks(&self, announced: &[Files]) -> Result<(), Status> {
         for file in announced.iter().flat_map(Files::new_blobs) {
             if damage::is_marked(&self.context.views.now(), file) {
@@ -330,8 +332,8 @@ impl Job<'_> {
         up: &mut Up,
     ) -> Result<(), Status> {
         while bytes_left > 0 {
-            if self.rest.is_empty() {
-                self.rest = match next_message(up, SILENCE_MAX).await? {
+            if self.leftover.is_empty() {
+                self.leftover = match next_message(up, SILENCE_MAX).await? {
                     Some(FromGuest::Data(data)) => data,
                     Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
                     _ => return Err(connection_lost()),
@@ -339,8 +341,8 @@ impl Job<'_> {
             }
             let count = usize::try_from(bytes_left)
                 .unwrap_or(usize::MAX)
-                .min(self.rest.len());
-            let written = upload.write(self.rest.split_to(count)).await;
+                .min(self.leftover.len());
+            let written = upload.write(self.leftover.split_to(count)).await;
             written.map_err(|error| blob_status("backup", &error))?;
             bytes_left -= count as u64;
             self.done_bytes += count as u64;

@@ -3,14 +3,14 @@
 use nube_present::text::{capitalized, minute, plural};
 use nube_state::cluster::problem::{Bulletin, Problem, Severity};
 
-/// `owner` is the name of the site or of the project.
+/// Returns the subject, which names the first problem. `owner` is the name of the site or project.
 pub fn subject(owner: &str, bulletin: &Bulletin) -> String {
     let Some(first) = bulletin.problems.first() else {
         return owner.to_owned();
     };
     let name = &first.finding.name;
     let is_outage = first.audience.is_some() && first.finding.severity != Severity::Warning;
-    let news = match (first.is_open(), first.finding.severity) {
+    let headline = match (first.is_open(), first.finding.severity) {
         (_, Severity::Incident) => name.clone(),
         (true, _) if is_outage => format!("{name} is down"),
         (true, _) => format!("problem with {name}"),
@@ -18,8 +18,8 @@ pub fn subject(owner: &str, bulletin: &Bulletin) -> String {
         (false, _) => format!("the problem with {name} has ended"),
     };
     match bulletin.problems.len() - 1 + bulletin.omitted as usize {
-        0 => format!("{owner}: {news}"),
-        others => format!("{owner}: {news}, and {others} more"),
+        0 => format!("{owner}: {headline}"),
+        others => format!("{owner}: {headline}, and {others} more"),
     }
 }
 

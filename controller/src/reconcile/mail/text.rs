@@ -98,7 +98,7 @@ pub async fn write(
     let Some(mut letter) = letter else {
         return Ok(None);
     };
-    // A child that only has an access key, or whose people have not joined, is no fault.
+    // A child project may have no address: it has only an access key, or its people have not joined.
     if letter.to.is_empty() && writer.parent().is_some() {
         return Ok(None);
     }
@@ -181,7 +181,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns `None` for a project without an address, which the operator could do nothing about.
+    /// Writes about the problems of a project or of the cluster. Returns `None` for a project without
+    /// an address, because the operator could do nothing about that failure.
     fn problems(&self, bulletin: &Bulletin) -> Option<Letter> {
         let body = bulletin::body(bulletin);
         if self.project.is_some() {
@@ -191,7 +192,8 @@ impl Writer<'_> {
         let site = site::current(self.state);
         let mut to = self.admins();
         if to.is_empty() {
-            // An operator who only uses the certificate has no address but these.
+            // An operator who only uses a certificate has no address. The site's support address
+            // gets the mail then, or else its sender.
             let sender = site.mail.as_ref().map(|server| server.from.clone());
             to.extend(nube_types::email::parse(&site.support).ok().or(sender));
         }
@@ -269,15 +271,15 @@ impl Writer<'_> {
         Some(letter(&self.state.people.get(&id)?.email, subject, body))
     }
 
-    /// Returns `None` for a project without an address.
+    /// Writes that credit was added or taken back. Returns `None` for a project without an address.
     fn credit(&self, change: Nanos) -> Option<Letter> {
         let name = &self.name;
         let amount = self.money(Nanos(change.0.saturating_abs()));
-        let news = match change.0 > 0 {
+        let headline = match change.0 > 0 {
             true => format!("{amount} was added to the credit of {name}"),
             false => format!("{amount} was taken back from the credit of {name}"),
         };
-        let letter = self.notice(news.clone(), format!("{news}."), "/bill/payment");
+        let letter = self.notice(headline.clone(), format!("{headline}."), "/bill/payment");
         Some(letter).filter(|letter| !letter.to.is_empty())
     }
 

@@ -19,6 +19,7 @@ use super::Findings;
 use crate::context::Context;
 use crate::wire::convert;
 
+/// Runs all checks, and returns the problems of the cluster and of each project.
 pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> Findings {
     let load = load(context, state);
     let excused = load
@@ -97,7 +98,8 @@ fn is_on_silent_host(state: &State, instance: &Instance) -> bool {
     host.is_some_and(|host| !host.reachable || host.trust.gone)
 }
 
-/// Converts only the instances that a check could object to, because a cluster may have very many.
+/// Returns the hosts and instances for the checks. It converts only the instances that a check could
+/// object to, because a cluster may have very many.
 fn load(context: &Context, state: &State) -> Load {
     let with_problems = |host: &nube_state::Node| v1::Node {
         problems: context.agents.health(host.facts.id).problems,
@@ -125,7 +127,7 @@ fn load(context: &Context, state: &State) -> Load {
     }
 }
 
-/// Describes a server that should run and does not, to its project. It names no host.
+/// Describes a server that should run and does not. The text is for its project, so it names no host.
 fn outage(state: &State, instance: &Instance) -> Option<Finding> {
     // A scaling group replaces its members itself.
     if instance.desired != DesiredState::Running || instance.scaling_group.is_some() {
@@ -155,7 +157,8 @@ fn outage_name(instance: &Instance) -> String {
     format!("server {}", instance.name)
 }
 
-/// An outage lasts until its server runs again, and not only until its start has begun.
+/// Returns the server's open outage while it is not running yet. An outage does not end merely
+/// because the server has begun to start.
 fn still_down(state: &State, instance: &Instance) -> Option<Finding> {
     if instance.state == InstanceState::Running {
         return None;
@@ -215,7 +218,8 @@ fn stored_data(state: &State) -> Vec<Check> {
     checks.into_iter().flatten().collect()
 }
 
-/// Checks the certificates that nothing renews. The site's own has a check of its orders.
+/// Checks the certificates that nothing renews. The site's certificate is left out, because another
+/// check reports its failed orders.
 fn certificates(context: &Context, state: &State) -> Vec<Check> {
     let config = &context.config;
     let ca_advice = "take a cluster backup and restore it, which makes a new CA";
@@ -234,7 +238,8 @@ fn certificates(context: &Context, state: &State) -> Vec<Check> {
     checks.collect()
 }
 
-/// A single failure is usual while new DNS records spread.
+/// Returns the published names that have failed more than once. A single failure is usual while new
+/// DNS records spread.
 fn failing_names(state: &State) -> impl Iterator<Item = &NameClaim> {
     let claims = state.name_claims.iter();
     claims.filter(|claim| {

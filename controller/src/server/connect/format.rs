@@ -18,9 +18,9 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Format {
-    /// Otherwise the messages are binary protobuf.
+    /// Whether the messages are JSON. Otherwise they are binary protobuf.
     pub is_json: bool,
-    /// The messages are in envelopes.
+    /// Whether each message is in an envelope, as it is for a method that returns a stream.
     pub is_stream: bool,
 }
 
@@ -34,6 +34,7 @@ impl Format {
         }
     }
 
+    /// Reads the format from the content type, which must suit whether the method returns a stream.
     pub fn from_headers(headers: &HeaderMap, is_stream: bool) -> Result<Self, Status> {
         let given = headers
             .get(CONTENT_TYPE)
@@ -127,6 +128,7 @@ impl Format {
     }
 }
 
+/// Prefixes a message of a stream with its flags and its length.
 pub fn envelope(flags: u8, message: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(ENVELOPE_BYTES + message.len());
     bytes.put_u8(flags);

@@ -17,6 +17,7 @@ const INTRODUCTION: &str = "Nube's API by the Connect protocol. Every method is 
 const STREAM: &str = "The request and each message of the response are in an envelope: a byte of \
     flags, the length in four bytes, and the JSON. The last has the flag 2, and holds any `error`.";
 
+/// Returns the document as JSON. It is generated once, on first use.
 pub fn document() -> Bytes {
     static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| generate().to_string().into());
     DOCUMENT.clone()

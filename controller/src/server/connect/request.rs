@@ -1,4 +1,4 @@
-//! Reads the one message of a Connect request, within the limits of gRPC's.
+//! Reads the one message of a Connect request, within the size limit of a gRPC message.
 
 use std::io::Read;
 use std::time::Duration;

@@ -63,7 +63,7 @@ fn name_and_http_status(code: Code) -> (&'static str, StatusCode) {
     )
 }
 
-/// Returns a detail in binary form for clients, and under `debug` as JSON.
+/// Converts one detail of an error. `value` has it in binary for programs, and `debug` as JSON.
 fn detail(any: &prost_types::Any) -> Value {
     let name = any.type_url.rsplit('/').next().unwrap_or_default();
     let readable = DETAILS.get_message_by_name(name).and_then(|descriptor| {
@@ -131,6 +131,7 @@ pub fn failure(format: Format, status: &Status) -> Response<Body> {
     refusal(http_status, status)
 }
 
+/// Returns the response of a method that answers with one message.
 pub async fn unary(
     format: Format,
     output: MessageDescriptor,
@@ -151,12 +152,13 @@ pub async fn unary(
     }
 }
 
-/// A stream has the HTTP status 200, and its last envelope says whether it failed.
+/// Returns a stream's last envelope. It carries any error, because the HTTP status is always 200.
 fn end_of_stream(failure: Option<&Status>) -> Bytes {
     let end = failure.map_or(json!({}), |status| json!({ "error": error(status) }));
     envelope(FLAG_END, format!("{end}\n").as_bytes())
 }
 
+/// Returns a response that passes on the handler's messages until they end or the deadline is over.
 pub fn stream(
     format: Format,
     output: MessageDescriptor,

@@ -32,14 +32,16 @@ pub struct TargetArgs {
     not_after_ms: Option<u64>,
 }
 
+/// A verified backup, and the target that it was read from.
 pub struct Source {
     pub backup: Backup,
-    /// It is `None` for a single file, which has no image files.
+    /// This is `None` for a backup file, which contains no image files.
     pub target: Option<Target>,
 }
 
 impl Source {
-    /// Reads and verifies the state. A target needs the cluster secret.
+    /// Reads and verifies the backup at `place`, which is a file, a directory or an `s3://` URL. The
+    /// last two are targets, in which the cluster's `secret` finds its folder.
     pub async fn open(
         place: &Path,
         secret: Option<&Path>,

@@ -20,6 +20,7 @@ impl Writer<'_> {
         child::parent_of(self.state, self.project?)
     }
 
+    /// Returns whether a hard limit puts the project's servers to sleep, instead of stopping them.
     fn sleeps(&self) -> bool {
         self.project
             .is_some_and(|project| budget::sleeps_at_limit(self.state, project))
@@ -51,12 +52,12 @@ impl Writer<'_> {
             spent,
         } = notice
         else {
-            let news = format!("The credit of {name} is used up");
+            let headline = format!("The credit of {name} is used up");
             let body = format!(
-                "{news}. {} Add credit to use them again:",
+                "{headline}. {} Add credit to use them again:",
                 self.effect_of_limit()
             );
-            return self.with_members(self.notice(news, body, "/bill/payment"));
+            return self.with_members(self.notice(headline, body, "/bill/payment"));
         };
         let (subject_suffix, effect) = match threshold.action {
             Action::Warn => ("", "This is a warning, and nothing was changed."),
@@ -83,15 +84,16 @@ impl Writer<'_> {
         }
     }
 
-    /// Also goes to the parent's admins, who can raise the limit.
+    /// Writes that a child project has reached its spending limit. The letter also goes to the
+    /// parent's admins, who can raise the limit.
     pub(super) fn child_limit(&self, limit: Nanos) -> Letter {
-        let news = format!("{} has reached its spending limit", self.name);
+        let headline = format!("{} has reached its spending limit", self.name);
         let body = format!(
-            "{news} of {}. {} An admin of its parent project can raise the limit.",
+            "{headline} of {}. {} An admin of its parent project can raise the limit.",
             self.money(limit),
             self.effect_of_limit()
         );
-        let mut letter = self.notice(news, body, "/instances");
+        let mut letter = self.notice(headline, body, "/instances");
         if let Some(parent) = self.parent() {
             letter
                 .to
@@ -100,6 +102,7 @@ impl Writer<'_> {
         self.with_members(letter)
     }
 
+    /// Writes to a child project that its parent has reached a limit or is suspended.
     pub(super) fn parent_limit(&self) -> Letter {
         let name = &self.name;
         let body = format!(
@@ -139,6 +142,7 @@ impl Writer<'_> {
         ))
     }
 
+    /// Writes that a child project ends soon or has ended, either to the child or to its parent.
     pub(super) fn ending(&self, ending: Ending) -> Letter {
         let name = &self.name;
         let (subject, page) = match self.parent() {
@@ -146,7 +150,7 @@ impl Writer<'_> {
             None => (format!("A class or child project of {name}"), "/classes"),
         };
         let end = minute(ending.ends_at.0);
-        let (news, effect) = match ending.has_ended {
+        let (headline, effect) = match ending.has_ended {
             true => (format!("{subject} has ended"), "Its servers were stopped."),
             false => (
                 format!("{subject} ends on {end}"),
@@ -154,10 +158,10 @@ impl Writer<'_> {
             ),
         };
         let body = format!(
-            "{news}. {effect} On {} it is deleted with all of its data. Until then, an admin of the \
+            "{headline}. {effect} On {} it is deleted with all of its data. Until then, an admin of the \
              parent project can extend it.",
             minute(ending.deleted_at.0)
         );
-        self.notice(news, body, page)
+        self.notice(headline, body, page)
     }
 }
