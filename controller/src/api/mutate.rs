@@ -91,7 +91,7 @@ impl<T> Change<T> {
         self
     }
 
-    /// Has `review` look at the result, also at that of a dry run or a retry.
+    /// Sets the function that adds warnings about the result. It also runs for a dry run or a retry.
     pub fn reviewed_by(mut self, review: Review<T>) -> Self {
         self.review = review;
         self

@@ -25,7 +25,8 @@ use super::network::path;
 use super::resolve;
 use crate::wire::convert;
 
-/// Together these stay below the 8 KiB of metadata that gRPC clients accept by default.
+/// Together, the two limits keep warnings below the 8 KiB of metadata that gRPC clients accept by
+/// default.
 const WARNINGS_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 400;
 
@@ -115,7 +116,8 @@ pub fn review_registered_image(_: &v1::RegisterImageRequest, applied: &Applied<'
     }
 }
 
-/// `image` holds the disk of the instance that `source` names.
+/// Warns of what a copy lacks. `image` holds the disk of the instance that `source` names, and `copy`
+/// is the word for the result, such as `clone`.
 fn review_copy(applied: &Applied<'_>, source: &str, image: ImageId, copy: &str) {
     review_source(applied, source, copy);
     if let Some(image) = applied.state.images.get(&image) {
@@ -130,6 +132,7 @@ pub fn review_source(applied: &Applied<'_>, source: &str, copy: &str) {
     }
 }
 
+/// Warns if the guest could write to a disk while it was copied.
 pub fn if_crash_consistent(disk_use: DiskUse) {
     if disk_use == DiskUse::WrittenTo {
         add(
@@ -139,7 +142,8 @@ pub fn if_crash_consistent(disk_use: DiskUse) {
     }
 }
 
-/// cloud-init's EC2 datasource reads no vendor data, which is how the host key is delivered.
+/// Warns if guests will make their own SSH host key. Nube delivers the key as vendor data, which
+/// cloud-init's EC2 datasource does not read.
 pub fn if_host_key_is_ignored(image: &RegisterImage) {
     let support = image.hints.as_ref().and_then(|hints| hints.user_data);
     let is_nube_image = support == Some(UserDataSupport::Scripts);
@@ -165,7 +169,7 @@ fn if_unreachable(state: &State, instance: &Instance) {
         if_unroutable(state, instance, &shown);
     }
     for port in &shown.exposed_ports {
-        if_blocked(state, instance.project, port);
+        if_port_is_blocked(state, instance.project, port);
     }
     for published in &shown.published_names {
         if_name_is_blocked(state, instance.project, published);
@@ -177,7 +181,7 @@ pub fn review_exposed_port(_: &v1::ExposePortRequest, applied: &Applied<'_>) {
     if let Outcome::Made(id) = applied.outcome
         && let Some(port) = state.exposed_ports.get(&ExposedPortId(*id))
     {
-        if_blocked(
+        if_port_is_blocked(
             state,
             port.project,
             &convert::uplink::exposed_port(state, port),
@@ -222,7 +226,8 @@ pub fn review_load_balancer(applied: &Applied<'_>) {
     }
 }
 
-/// A member counts as healthy while its VM runs, even if its guest has never booted.
+/// Warns if a group replaces its members without a health check. A member then counts as healthy
+/// while its VM runs, even if its guest has never booted.
 pub fn if_rollout_is_unchecked(applied: &Applied<'_>) {
     if let Outcome::Made(id) = applied.outcome
         && let Some(group) = applied.state.scaling_groups.get(&ScalingGroupId(*id))
@@ -247,6 +252,7 @@ pub fn if_without_key(instance: &Instance) {
     }
 }
 
+/// Warns if an instance has an elastic address, but its subnet has no route to the internet.
 fn if_unroutable(state: &State, instance: &Instance, shown: &v1::Instance) {
     let subnets = network::subnets(state, instance.network);
     let own = subnets
@@ -262,7 +268,7 @@ fn if_unroutable(state: &State, instance: &Instance, shown: &v1::Instance) {
     }
 }
 
-fn if_blocked(state: &State, project: ProjectId, port: &v1::ExposedPort) {
+fn if_port_is_blocked(state: &State, project: ProjectId, port: &v1::ExposedPort) {
     if_path_is_blocked(state, project, &exposed_port::path_from_internet(port));
 }
 

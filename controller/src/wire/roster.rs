@@ -3,7 +3,7 @@
 //! A person who is missing from the result loses their server. So whatever might be a person is
 //! read, refused, or named in a note.
 
-// The bytes are a tenant's, and a panic aborts the controller.
+// Indexing is denied, because a tenant supplies the bytes and a panic aborts the controller.
 #![deny(clippy::indexing_slicing, clippy::string_slice)]
 
 mod heading;
@@ -18,16 +18,16 @@ use std::collections::BTreeMap;
 
 use unicode_normalization::UnicodeNormalization;
 
-/// Every step of creating a class sends and reads the whole file again.
+/// The file must be small, because every call that applies a class sends and reads it again.
 pub const BYTES_MAX: usize = 1024 * 1024;
-/// A plan lists every person in one response.
+/// The people are limited, because a plan lists all of them in one response.
 pub const ROWS_MAX: usize = 1000;
-/// Names and teams are stored in the replicated state.
+/// Names and teams must be short, because they are stored in the replicated state.
 pub const NAME_CHARACTERS_MAX: usize = 100;
-/// Reading stops here. It leaves room for titles, headers and duplicates.
+/// Reading stops after this many rows, which leaves room for titles, headers and duplicates.
 const RECORDS_MAX: usize = 2 * ROWS_MAX;
 const QUOTED_CHARACTERS_MAX: usize = 60;
-/// Notes become warnings, which must fit into a response's headers.
+/// A note quotes only this many rows, because it becomes a warning in a response's headers.
 const EXAMPLES_MAX: usize = 3;
 
 /// The people of a class, in the order of the file.
@@ -49,7 +49,7 @@ pub struct Row {
 
 /// A row of the file that is not empty.
 struct Record {
-    /// Counts from 1, as a spreadsheet does.
+    /// The row's number counts from 1, as in a spreadsheet.
     number: usize,
     /// The fields that are not empty, by their column from 0.
     fields: BTreeMap<usize, String>,
@@ -196,8 +196,8 @@ impl People {
     }
 }
 
-/// Capitals, full-width letters and a final period do not make another team. The key is empty for
-/// a placeholder, whose people would otherwise share one server.
+/// Returns the key by which teams are compared. It ignores case, full-width letters and a final
+/// period. It is empty for a placeholder such as `n/a`, whose people would otherwise share a server.
 fn team_key(team: &str) -> String {
     let folded = team.nfkc().collect::<String>().to_lowercase();
     match folded.trim_end_matches('.') {

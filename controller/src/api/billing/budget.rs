@@ -141,6 +141,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
     }
 }
 
+/// Returns the credit that is left after the usage that is not invoiced yet.
 pub(crate) fn balance(state: &State, account: &Account) -> Nanos {
     let used = budget::uninvoiced(state, account.project);
     account.credit.balance(account.vat(state), used)

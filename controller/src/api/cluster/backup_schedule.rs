@@ -14,7 +14,7 @@ use crate::outbound;
 use crate::wire::status::invalid;
 use crate::wire::{Reply, convert, field};
 
-/// These keep a week of backups.
+/// Together, the two defaults keep a week of backups.
 const EVERY_S_DEFAULT: u64 = 6 * 3600;
 const KEEP_DEFAULT: u32 = 28;
 
@@ -74,6 +74,7 @@ fn s3_access(
     })
 }
 
+/// Validates the requested schedule. An omitted field keeps its stored value, or gets its default.
 fn plan(
     context: &Context,
     state: &State,

@@ -64,7 +64,7 @@ impl MaintenanceService for Service {
         let done = mutate(&self.context, &change, &permit, begin).await?;
         let node = resolve::node(&done.state, &change.node)?.facts.id;
         Ok(Response::new(v1::MaintenanceMoves {
-            operations: moves(&done, |work| work.from == node),
+            operations: moves(&done, |moving| moving.from == node),
             warnings: fixed_entries(&done.state, node),
         }))
     }
@@ -81,7 +81,7 @@ impl MaintenanceService for Service {
         let done = mutate(&self.context, &change, &permit, end).await?;
         let node = resolve::node(&done.state, &change.node)?.facts.id;
         Ok(Response::new(v1::MaintenanceMoves {
-            operations: moves(&done, |work| work.to == Some(node)),
+            operations: moves(&done, |moving| moving.to == Some(node)),
             warnings: Vec::new(),
         }))
     }

@@ -25,7 +25,7 @@ pub(crate) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
 }
 
 fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Operation> {
-    // How a disk was copied is known only once its backup exists, with the operation's digits.
+    // How a disk was copied is known only once its backup exists. Both ids have the same digits.
     if operation.as_backup().is_some()
         && let Some(backup) = state.backups.get(&BackupId(operation.id.0))
     {
@@ -104,7 +104,7 @@ impl OperationService for Service {
         };
         let done = mutate(&self.context, &change, &permit, evacuate).await?;
         let node = resolve::node(&done.state, &change.node)?.facts.id;
-        let operations = super::maintenance::moves(&done, |work| work.from == node);
+        let operations = super::maintenance::moves(&done, |moving| moving.from == node);
         Ok(Response::new(v1::EvacuateNodeResponse { operations }))
     }
 

@@ -150,7 +150,8 @@ impl Service {
         })
     }
 
-    /// The AWS secret reveals nothing further, because the token's holder may ask for it.
+    /// Answers with a new key's token and AWS credentials. The AWS secret reveals nothing further,
+    /// because the token's holder may ask for it.
     fn show_new_key(
         &self,
         state: &State,

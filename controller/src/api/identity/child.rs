@@ -24,7 +24,7 @@ use crate::auth::{self, Caller};
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-/// This leaves room for teams, and for links that expire unused.
+/// The default limit of invitations leaves room for teams, and for links that expire unused.
 const INVITATIONS_PER_CHILD: u32 = 3;
 const INVITATIONS_MAX: u32 = 100_000;
 
@@ -37,6 +37,7 @@ fn full_name(state: &State, parent: ProjectId, name: &str) -> String {
     format!("{}.{name}", account::project_name(state, parent))
 }
 
+/// Finds a child of `parent` by its id, its full name, or its name without the parent's prefix.
 fn find<'a>(state: &'a State, parent: ProjectId, reference: &str) -> Result<&'a Child, Status> {
     resolve::required("child", reference)?;
     let own_child = |name: &str| {
@@ -50,6 +51,7 @@ fn find<'a>(state: &'a State, parent: ProjectId, reference: &str) -> Result<&'a 
 }
 
 impl Service {
+    /// Converts a child, and adds the links of the caller's own open invitations that were not mailed.
     fn shown(&self, state: &State, caller: &Caller, child: &Child) -> v1::Child {
         let mut message = convert::child::child(state, child, caller.sees_hosts());
         // A link from a cluster admin proves its address, so nobody else may see it.
@@ -83,8 +85,8 @@ impl ChildService for Service {
         request: Request<v1::AllowChildrenRequest>,
     ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
-        let usual_invitations = change.children_max.saturating_mul(INVITATIONS_PER_CHILD);
-        let invitations_max = change.invitations_max.unwrap_or(usual_invitations);
+        let default_invitations = change.children_max.saturating_mul(INVITATIONS_PER_CHILD);
+        let invitations_max = change.invitations_max.unwrap_or(default_invitations);
         if change
             .invitations_max
             .is_some_and(|count| count > INVITATIONS_MAX)

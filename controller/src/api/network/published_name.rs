@@ -49,7 +49,8 @@ pub fn resolve<'a>(
     own.ok_or_else(|| status::not_found(Kind::PublishedName, reference))
 }
 
-/// Looks for the project's proof in DNS.
+/// Refuses unless a TXT record proves that the domain is the project's. The result also names the
+/// project that holds the domain now, if DNS no longer has that project's proof.
 async fn prove(context: &Context, project: ProjectId, domain: &str) -> Result<Choice, Status> {
     let name = hostname::parse(domain).map_err(|rule| status::invalid("domain", rule))?;
     let state = context.read().await?;
@@ -58,14 +59,14 @@ async fn prove(context: &Context, project: ProjectId, domain: &str) -> Result<Ch
     let settings = published_name::require_proxy(&state).map_err(refused)?;
     let (record, value) = context.secret.domain_proof(project, &name);
     let texts = Resolver::new(settings.resolver).await.texts(&record).await;
-    let has = |value: &str| texts.iter().flatten().any(|text| text.trim() == value);
-    if !has(&value) {
-        let found = texts
+    let is_in_dns = |value: &str| texts.iter().flatten().any(|text| text.trim() == value);
+    if !is_in_dns(&value) {
+        let cause = texts
             .as_ref()
             .err()
             .map_or("DNS has no proof yet that it is yours", String::as_str);
         let text = format!(
-            "domain `{name}`: {found}; create the TXT record {record} with the value {value}, make {name} a \
+            "domain `{name}`: {cause}; create the TXT record {record} with the value {value}, make {name} a \
              CNAME of {}, and publish it again",
             edge_name(settings)
         );
@@ -74,11 +75,12 @@ async fn prove(context: &Context, project: ProjectId, domain: &str) -> Result<Ch
     let holder = published_name::find(&state, &name).map(|published| published.project);
     let displaced = holder.filter(|holder| {
         let (_, value) = context.secret.domain_proof(*holder, &name);
-        !has(&value)
+        !is_in_dns(&value)
     });
     Ok(Choice::Custom(name, displaced))
 }
 
+/// Decides between a name below the operator's domain and a domain of the project's own.
 async fn choose(
     context: &Context,
     project: ProjectId,

@@ -46,14 +46,14 @@ fn start_restore(
 
 /// Finds a host, or else the removed host that had this name or id last.
 fn find_host<'a>(state: &'a State, reference: &str) -> Result<&'a Node, Status> {
-    let is_meant = |host: &&Node| {
+    let is_named = |host: &&Node| {
         host.facts.name.as_str() == reference || host.facts.id.to_string() == reference
     };
     let removed = || {
         state
             .nodes
             .iter()
-            .filter(is_meant)
+            .filter(is_named)
             .max_by_key(|host| host.revision)
     };
     resolve::node(state, reference).or_else(|not_found| removed().ok_or(not_found))
@@ -70,13 +70,13 @@ fn recovery_plan(
     }
     let node = host.facts.id;
     let removal = Command::RemoveNode(RemoveNode { node, force: true });
-    let removed = match host.trust.gone {
+    let after_removal = match host.trust.gone {
         true => state.clone(),
         false => {
             apply::previewed(state, &removal).map_err(|refusal| status::from_refusal(&refusal))?
         }
     };
-    Ok(convert::recovery(state, &removed, host, may_rebuild))
+    Ok(convert::recovery(state, &after_removal, host, may_rebuild))
 }
 
 #[tonic::async_trait]
@@ -131,7 +131,7 @@ impl RestoreService for Service {
         request: Request<v1::RecoverNodeRequest>,
     ) -> Reply<v1::RecoveryPlan> {
         let (permit, change) = mutate::take(request)?;
-        // The plan is made first, because the recovery ends what it describes.
+        // The plan is made first, because the recovery changes the instances that it describes.
         let before = self.context.read().await?;
         let host = find_host(&before, &change.node)?;
         let node = host.facts.id;

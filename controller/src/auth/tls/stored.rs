@@ -24,7 +24,8 @@ fn blocks(pem: &str, kind: &str) -> String {
     kept
 }
 
-/// Fails unless the certificate is valid for `name` at the time `now`, and the key is its own.
+/// Returns the certificate with its key encrypted. Fails if the certificate does not cover `name`,
+/// has expired by `now`, or does not match the key.
 pub fn stored(
     secret: &Secret,
     name: &str,
@@ -47,19 +48,20 @@ pub fn stored(
     let leaf = parsed.cert.first().context("there is no certificate")?;
     let (_, leaf) = x509_parser::parse_x509_certificate(leaf)?;
     let validity = leaf.validity();
-    let [first_ms, last_ms] = [validity.not_before, validity.not_after]
+    let [start_ms, expiry_ms] = [validity.not_before, validity.not_after]
         .map(|time| time.timestamp().unsigned_abs().saturating_mul(1000));
     anyhow::ensure!(
-        now.0 < last_ms,
+        now.0 < expiry_ms,
         "the certificate has expired; get a new one"
     );
+    let lifetime_ms = expiry_ms.saturating_sub(start_ms);
     let digest = blake3::hash(chain.as_bytes());
     Ok(Certificate {
         version: u64::from_be_bytes(*digest.as_bytes().first_chunk().expect("32 bytes")).max(1),
         key_sealed: secret.seal_text(&key),
         chain,
-        renew_at: TimestampMs(last_ms - last_ms.saturating_sub(first_ms) / 3),
-        expires_at: TimestampMs(last_ms),
+        renew_at: TimestampMs(expiry_ms - lifetime_ms / 3),
+        expires_at: TimestampMs(expiry_ms),
     })
 }
 

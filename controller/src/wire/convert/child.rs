@@ -15,12 +15,14 @@ use super::id_or_empty;
 
 const INSTANCES_SHOWN_MAX: usize = 10;
 
-/// Returns an empty text unless the project is a child.
+/// Returns the name of the project's parent, or an empty text if it has none.
 pub fn parent_name(state: &State, project: ProjectId) -> String {
     let parent = child::parent_of(state, project);
     id_or_empty(parent.map(|parent| account::project_name(state, parent)))
 }
 
+/// Returns a parent's limits of children and invitations with their use, or `None` if the operator
+/// has never allowed the project children.
 pub fn allowance(state: &State, project: ProjectId) -> Option<v1::ChildAllowance> {
     let parent = state.parents.get(&project)?;
     Some(v1::ChildAllowance {
@@ -55,6 +57,7 @@ pub fn child_state(state: &State, child: &Child) -> v1::ChildState {
     }
 }
 
+/// Converts a child. Invitation links are left empty, because they depend on the caller.
 pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
     let project = child.project;
     let seat = child.seat.as_ref();

@@ -31,7 +31,6 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let project = instance.project;
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
-
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::storage::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
@@ -44,7 +43,6 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         instance_type: instance.instance_type.clone(),
         image_id: instance.image.to_string(),
         image_name: image_name.unwrap_or_default(),
-
         desired_state: desired(instance.desired).into(),
         state: instance_state(instance.state).into(),
         stage: stage(instance.stage).into(),

@@ -73,6 +73,7 @@ pub fn recovery(
     }
     let has_data =
         |disk: &v1::RestoredDisk| !matches!(disk.fill(), v1::DiskFill::Lost | v1::DiskFill::Image);
+    // The disks whose data is lost come first.
     disks.sort_by_key(|disk| {
         (
             has_data(disk),

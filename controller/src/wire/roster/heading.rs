@@ -96,7 +96,8 @@ impl Header<'_> {
         entry.map(|(_, column)| *column)
     }
 
-    /// Of two candidates, the one with the higher rank is the header.
+    /// Returns whether the row has a column `Email`, and its number of known headings. Of two
+    /// candidates, the one with the higher rank is the header.
     pub fn rank(&self) -> (bool, usize) {
         (self.column(Heading::Email).is_some(), self.headings.len())
     }

@@ -38,7 +38,8 @@ fn read_line(number: usize, line: &str, people: &mut People) -> Result<(), Strin
     ))
 }
 
-/// The words could also be a mistyped address or a team, so a note shows them.
+/// Adds a person whose name is the words beside the address. The words could also be a mistyped
+/// address or a team, so a note shows them.
 fn add_named(
     number: usize,
     address: &str,

@@ -101,7 +101,7 @@ fn email_column(header: &Header, body: &[&Record]) -> Result<usize, String> {
     }
 }
 
-/// Sorting a sheet can move people above its header, where they must not pass for a title.
+/// Skips a row above the header, but refuses one with a person: sorting a sheet can move people there.
 fn skip_title(title: &Record, email_column: usize, people: &mut People) -> Result<(), String> {
     let field = title.field(Some(email_column));
     if email::parse(field).is_ok() {
@@ -126,7 +126,8 @@ fn is_canvas_row(record: &Record) -> bool {
     !record.has_at_sign() && first.is_some_and(|field| CANVAS_ROWS.contains(&field.as_str()))
 }
 
-/// An unquoted comma shifts the fields after it, which would put the person into a wrong team.
+/// Refuses a row that is wider than the header. An unquoted comma shifts the fields after it, which
+/// would put the person into a wrong team.
 fn check_width(header: &Header, record: &Record) -> Result<(), String> {
     match record.fields.last_key_value() {
         Some((column, field)) if Some(column) > header.record.fields.keys().next_back() => {
@@ -141,7 +142,8 @@ fn check_width(header: &Header, record: &Record) -> Result<(), String> {
     }
 }
 
-/// Beside one part of a name, a column such as `Nom` or `Nombre` holds the other part.
+/// Returns a person's full name. If only the first or the last name has its own heading, a column
+/// such as `Nom` or `Nombre` holds the other part.
 fn name(header: &Header, record: &Record) -> String {
     let whole = header.column(Heading::Name);
     let first = header.column(Heading::FirstName).or(whole);

@@ -11,9 +11,9 @@ use zip::ZipArchive;
 use super::{Record, clean};
 
 pub(super) const MAGIC: &[u8] = b"PK\x03\x04";
-/// Bounds the XML and the copies of shared strings together. It fits 1,000 rows of 150 columns.
+/// The limit covers the XML and the copies of shared strings. It fits 1,000 rows of 150 columns.
 const UNPACKED_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Opening a sheet takes time even if it is empty.
+/// Sheets are limited, because opening one takes time even if it is empty.
 const SHEETS_MAX: usize = 100;
 const SHARED_STRINGS: &str = "xl/sharedStrings.xml";
 
@@ -68,6 +68,7 @@ struct Workbook<'a> {
 }
 
 impl Workbook<'_> {
+    /// Counts bytes against `UNPACKED_BYTES_MAX`, and fails if they exceed it.
     fn spend(&mut self, bytes: usize) -> Result<()> {
         ensure!(
             bytes <= self.bytes_left,
@@ -136,6 +137,7 @@ impl Workbook<'_> {
                         column = column_index(&reference)?;
                     }
                     let mut value = read_value(reader, &field)?;
+                    // The value of a field of type `s` is an index into the shared strings.
                     if !value.is_empty() && attribute(&field, "t")?.as_deref() == Some("s") {
                         let shared = self.shared_strings.get(value.parse::<usize>()?);
                         value = shared.context("a field's text is missing")?.clone();

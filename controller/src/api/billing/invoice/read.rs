@@ -151,11 +151,11 @@ pub fn export(
     }
     // The rows of a sealed month are fixed, so a page token is just a position.
     let position: usize = page::after(&request.page_token)?.unwrap_or(0);
-    let project_number = position / POSITIONS_PER_PROJECT;
+    let project_index = position / POSITIONS_PER_PROJECT;
     let skipped = position % POSITIONS_PER_PROJECT;
     let children = document.children().map(|(child, _)| child);
     let projects = Vec::from_iter(std::iter::once(document.project).chain(children));
-    let project = projects.get(project_number);
+    let project = projects.get(project_index);
     let project = *project.ok_or_else(|| status::invalid("page_token", "not of this invoice"))?;
     let month = document.month;
     let (rows, has_more) = reader.ledger(project, month.start(), |ledger| {
@@ -163,7 +163,7 @@ pub fn export(
     })?;
     let next_position = match has_more {
         true => position + EXPORT_ROWS_PER_PAGE,
-        false => (project_number + 1) * POSITIONS_PER_PROJECT,
+        false => (project_index + 1) * POSITIONS_PER_PROJECT,
     };
     let mut response = v1::InvoiceUsage::default();
     if next_position / POSITIONS_PER_PROJECT < projects.len() {

@@ -162,6 +162,7 @@ fn record(
     })
 }
 
+/// Returns the volume that the instance boots from, if any. An older agent does not report its id.
 fn root_volume(id: InstanceId, held: &HeldInstance) -> Result<Option<VolumeId>, Status> {
     let root = held.root_volume_id.parse().ok();
     let why = "boots from a volume; upgrade its host's agent, or discard it and adopt that volume";

@@ -30,7 +30,7 @@ struct Run<'a> {
     change: &'a Change<v1::ApplyClassRequest>,
 }
 
-/// Removes the steps that it has carried out from the plan.
+/// Carries out steps for about `WORK_PER_CALL`, and removes them from the plan.
 pub async fn run(
     context: &Context,
     permit: &Permit,
@@ -64,6 +64,7 @@ pub async fn run(
     Ok(())
 }
 
+/// Refuses a plan that deletes a child whose name the caller has not confirmed.
 fn check_confirmed(plan: &Plan, confirmed: &[String]) -> Result<(), Status> {
     let confirmed = std::collections::BTreeSet::from_iter(confirmed.iter().map(String::as_str));
     let mut deletions = plan
@@ -81,6 +82,7 @@ fn check_confirmed(plan: &Plan, confirmed: &[String]) -> Result<(), Status> {
 }
 
 impl Run<'_> {
+    /// Commits a command under a new request id. A retry repeats nothing, because it plans again.
     async fn commit(
         &self,
         command: impl Fn(&State) -> Command + Send + Sync,
@@ -89,6 +91,7 @@ impl Run<'_> {
         mutate(self.context, &step, self.permit, |state| Ok(command(state))).await
     }
 
+    /// Returns whether a child began to close recently, so that its quota should soon be free.
     fn expects_room(&self) -> bool {
         let state = self.context.views.now();
         child::living(&state, self.permit.project)
@@ -150,7 +153,8 @@ impl Run<'_> {
         }
     }
 
-    /// A student's delete protection does not bind the teacher.
+    /// Closes a child even if its instances are protected: a student's choice does not bind the
+    /// teacher.
     async fn close(&self, project: ProjectId) -> Result<(), Status> {
         let close = |state: &State| {
             Command::CloseProject(CloseProject {

@@ -18,6 +18,8 @@ use crate::wire::status;
 /// The name of the instance that each seat of a class gets.
 pub const INSTANCE_NAME: &str = "server";
 
+/// Starts or stops all of a child's instances, or puts them to sleep. A reset rebuilds only the
+/// oldest instance, or launches one if the child has none.
 pub async fn run(
     context: &Context,
     permit: &Permit,
@@ -96,6 +98,8 @@ fn put_to_sleep(instance: &Instance) -> Option<Command> {
     ))
 }
 
+/// Returns the commands that rebuild an instance from the seat's template, without its user-data.
+/// They also turn its delete protection off.
 fn reset(
     context: &Context,
     state: &State,

@@ -9,8 +9,10 @@ use crate::wire::convert;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Assumes that the child reaches its limit at once, and then keeps all that a limit does not end
-/// until its deletion. Returns `None` without a limit or an end.
+/// Returns the most that a child can cost, or `None` if it has no spending limit or no end.
+///
+/// In the worst case the child reaches its limit at once. Until its deletion it then fills its quota
+/// of storage, addresses and ports, which are still billed at the limit.
 pub fn highest(state: &State, parent: ProjectId, quota: &Quota, limits: &Limits) -> Option<Nanos> {
     let end = limits.ends_at?.max(state.time);
     let periods = match limits.is_monthly {
@@ -34,5 +36,7 @@ pub fn highest(state: &State, parent: ProjectId, quota: &Quota, limits: &Limits)
         .since_ms(state.time)
         .div_ceil(HOUR_MS);
     let times = |Nanos(amount), count: u64| Nanos(amount.saturating_mul(count.cast_signed()));
-    Some(times(limits.spending?, periods).saturating_add(times(hourly.into_iter().sum(), hours)))
+    let up_to_limit = times(limits.spending?, periods);
+    let after_limit = times(hourly.into_iter().sum(), hours);
+    Some(up_to_limit.saturating_add(after_limit))
 }

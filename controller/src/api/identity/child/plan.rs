@@ -60,7 +60,7 @@ pub struct Plan {
     needs_links: bool,
 }
 
-/// A team is known by its name, and one person by their address.
+/// Returns the key that matches a seat with the roster: a team's name, or else the person's address.
 fn identity(seat: &Seat) -> (String, &str) {
     let single = seat.people.first().filter(|_| seat.team.is_empty());
     (
@@ -103,16 +103,17 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Fills in the steps that turn the existing children into the seats of the roster.
     fn compare(&mut self, state: &State) -> Result<(), Status> {
         let mut existing = BTreeMap::new();
-        let mut surplus = Vec::new();
+        let mut duplicates = Vec::new();
         for child in child::living(state, self.spec.parent) {
             let seat = child
                 .seat
                 .as_ref()
                 .filter(|seat| seat.class == self.spec.class);
             if let Some(seat) = seat.filter(|_| closure::running(state, child.project).is_none()) {
-                surplus.extend(existing.insert(identity(seat), (child, seat)));
+                duplicates.extend(existing.insert(identity(seat), (child, seat)));
             }
         }
         let mut new_names = BTreeSet::new();
@@ -123,7 +124,7 @@ impl Plan {
                 None => self.add(state, wanted.clone(), &mut new_names)?,
             }
         }
-        for (child, seat) in existing.into_values().chain(surplus) {
+        for (child, seat) in existing.into_values().chain(duplicates) {
             self.steps.push_front(Step {
                 action: Action::Delete(child.project),
                 name: resolve::by_id::<Project>(state, child.project)?
@@ -147,6 +148,7 @@ impl Plan {
         }
     }
 
+    /// Plans a new child. `new_names` holds the names that earlier steps of this plan have taken.
     fn add(
         &mut self,
         state: &State,
@@ -179,6 +181,7 @@ impl Plan {
         Ok(())
     }
 
+    /// Plans what an existing child lacks: its people, their invitations, or its instance.
     fn keep(
         &mut self,
         state: &State,
@@ -243,6 +246,8 @@ impl Plan {
             .collect()
     }
 
+    /// Refuses a plan that exceeds the parent's budget, its quota, or its limits of children and
+    /// invitations. What the departing children hold counts as free.
     fn check_room(&self, state: &State) -> Result<(), Refusal> {
         let parent = self.spec.parent;
         let invitations = self.steps.iter().map(|step| step.uninvited.len() as u64);
@@ -270,6 +275,8 @@ impl Plan {
         parent::check_invitations(state, parent, invitations.sum())
     }
 
+    /// Refuses a plan whose instances do not fit on the hosts. Each departing child is assumed to
+    /// make room for one.
     fn check_capacity(&mut self, context: &Context, state: &State) -> Result<(), Status> {
         let launches = self.steps.iter().filter(|step| step.needs_instance).count();
         let added = launches.saturating_sub(self.departing(state).len());

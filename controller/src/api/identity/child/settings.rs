@@ -1,4 +1,4 @@
-//! Lays the fields of a request over a child's quota and limits.
+//! Applies the fields that a request sets to a child's quota and limits.
 
 use nube_proto::v1;
 use nube_state::identity::child::limits::Limits;
@@ -20,6 +20,7 @@ pub const QUOTA_DEFAULT: Quota = Quota {
     ..Quota::NONE
 };
 
+/// Returns `current` with the amounts that the request sets.
 pub fn quota(requested: Option<v1::ChildQuota>, current: Quota) -> Quota {
     let requested = requested.unwrap_or_default();
     Quota {
@@ -36,6 +37,8 @@ pub fn quota(requested: Option<v1::ChildQuota>, current: Quota) -> Quota {
     }
 }
 
+/// Returns `limits` with the fields that the request sets. A zero removes the spending limit, the
+/// idle time or the end.
 pub fn limits(
     state: &State,
     requested: Option<&v1::ChildLimits>,

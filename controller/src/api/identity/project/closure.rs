@@ -37,6 +37,8 @@ pub fn contents(state: &State, project: ProjectId) -> v1::ProjectContents {
     }
 }
 
+/// Builds the command that closes the caller's project. The request must repeat the project's name,
+/// and confirms only the protected instances that it names.
 pub fn command(
     state: &State,
     caller: &Caller,

@@ -23,6 +23,7 @@ pub(super) struct HealthChange {
     pub unhealthy_threshold: Option<u8>,
 }
 
+/// Validates the fields of a health check. A zero counts as not set.
 pub(super) fn health_change(message: Option<&v1::HealthCheck>) -> Result<HealthChange, Status> {
     let message = message.copied().unwrap_or_default();
     let bounded = |field: &str, value: u32, default: u32, max: u32| match value {
@@ -85,7 +86,8 @@ pub(super) fn health_check(
     })
 }
 
-/// The path becomes part of a request line, so it has no spaces or control characters.
+/// Validates a path, and adds a missing leading slash. The path becomes part of a request line, so it
+/// must have no spaces or control characters.
 pub(super) fn health_path(text: &str) -> Result<String, Status> {
     let path = field::printable("health_path", text.trim(), PATH_BYTES_MAX)?;
     if path.contains("://") || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -101,6 +103,7 @@ pub(super) fn health_path(text: &str) -> Result<String, Status> {
     })
 }
 
+/// Parses the HTTP statuses that count as healthy into inclusive ranges.
 pub(super) fn health_statuses(text: &str) -> Result<Vec<(u16, u16)>, Status> {
     nube_types::http_status::parse(text).map_err(|rule| {
         let quoted = format!("{text:.40}");

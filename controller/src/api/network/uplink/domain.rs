@@ -50,6 +50,7 @@ fn resolver(text: &str) -> Result<SocketAddr, Status> {
     text.trim().parse().or_else(with_default_port)
 }
 
+/// Validates the operator's certificate for all names below the domain, and encrypts its key.
 fn wildcard(
     context: &Context,
     state: &State,
@@ -57,7 +58,7 @@ fn wildcard(
     chain: &str,
     key: &str,
 ) -> Result<Certificate, Status> {
-    // One file often holds both.
+    // One file often holds both the chain and the key.
     let key = if key.is_empty() { chain } else { key };
     let stored = crate::auth::tls::stored(
         &context.secret,
@@ -117,6 +118,7 @@ fn merge(context: &Context, state: &State, request: &v1::SetDomain) -> Result<Se
             resolver: None,
         },
     };
+    // The certificate of another domain is not valid for the new one.
     settings.wildcard.take_if(|_| settings.domain != domain);
     settings.domain = domain;
     settings.edge = named.unwrap_or(settings.edge);
@@ -168,6 +170,7 @@ fn conflict(state: &State, edge: &HostLinks<'_>, settings: &Settings) -> Option<
             .any(|socket| socket.port() == port && overlaps(socket))
     };
     let current = proxy::settings(state).filter(|current| current.edge == settings.edge);
+    // A port is no conflict if the proxy has it already, or takes it over from the console.
     let is_handed_over = |port| {
         current.is_some_and(|current| current.ports().any(|held| held == port))
             || (port == settings.https_port && settings.console_port.is_some())
@@ -196,6 +199,7 @@ fn conflict(state: &State, edge: &HostLinks<'_>, settings: &Settings) -> Option<
     })
 }
 
+/// Builds the command that sets the domain, unless the settings conflict with the edge host.
 pub(super) async fn set(
     context: &Context,
     state: &State,
@@ -227,7 +231,8 @@ pub(super) fn remove(state: &State, name: &str) -> Result<Command, Status> {
     }
 }
 
-/// Only clients on the edge itself reach such a proxy, and they need no DNS record.
+/// Returns whether the proxy listens on loopback. Only clients on the edge itself reach it then, and
+/// they need no DNS record.
 fn is_local(settings: &Settings) -> bool {
     settings.listen.is_some_and(|address| address.is_loopback())
 }

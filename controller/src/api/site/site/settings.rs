@@ -173,6 +173,7 @@ fn site_url(typed: &str) -> Result<String, Status> {
     .map(url_text)
 }
 
+/// Validates the URL of an ACME directory, for which `letsencrypt` is an alias.
 pub(crate) fn directory(typed: &str) -> Result<String, Status> {
     let typed = if typed.trim().eq_ignore_ascii_case("letsencrypt") {
         LETS_ENCRYPT

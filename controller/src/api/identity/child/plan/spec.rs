@@ -26,9 +26,9 @@ pub struct Spec {
     pub limits: Limits,
     /// A launch from the template in the parent, which stands for those in the children.
     pub launch: ValidatedLaunch,
-    /// The command that offers the template to the children, unless they have it.
+    /// The command that offers the template to the children, unless they can use it already.
     pub offer: Option<Command>,
-    /// Single sign-on admits people by their address instead.
+    /// Whether people get invitations. Without them, single sign-on admits people by their address.
     pub invites: bool,
     quota: Option<v1::ChildQuota>,
 }
@@ -91,7 +91,8 @@ impl Spec {
             ..for_instances(self.quota.and_then(|quota| quota.instances).unwrap_or(1))
         };
         let quota = settings::quota(self.quota, fitting);
-        if for_instances(1).minus(&quota) != Quota::NONE {
+        let shortfall = for_instances(1).minus(&quota);
+        if shortfall != Quota::NONE {
             let rule = format!(
                 "too small for one {} with {} vCPU, {} of memory and {} of disk; raise it or leave it out",
                 size.name, size.vcpus, size.memory, size.disk
@@ -102,6 +103,7 @@ impl Spec {
     }
 }
 
+/// Validates the limits of a class, which must include a spending limit and an end.
 fn limits(
     state: &State,
     requested: Option<&v1::ChildLimits>,

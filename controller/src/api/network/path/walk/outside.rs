@@ -239,7 +239,8 @@ impl Walk<'_> {
         self.deliver_filtered(target, source, false)
     }
 
-    /// With `is_always_filtered`, the targets' groups apply unless the load balancer has its own.
+    /// Like `deliver`. With `is_always_filtered`, the security groups of a load balancer's targets
+    /// apply unless the load balancer has groups of its own.
     pub(super) fn deliver_filtered(
         &mut self,
         target: AddressTarget,
