@@ -19,6 +19,7 @@ pub struct Work {
     pub advice: &'static str,
 }
 
+/// Each failing check, with the time of its first failure and its latest problem.
 #[derive(Default)]
 struct Failures(BTreeMap<&'static str, (Instant, Problem)>);
 
@@ -57,6 +58,7 @@ pub fn track<T>(work: Work, result: &Result<T, impl Display>) {
     failures.track(work, cause, Instant::now());
 }
 
+/// Returns the problems of the work that has been failing for at least `TOLERATED`.
 pub fn lasting() -> Vec<Problem> {
     let failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
     failures.lasting(Instant::now())

@@ -46,13 +46,13 @@ impl Health {
                 tracing::warn!(%error, "moves cannot prefer hosts with this CPU's features");
             }
         };
-        let of_kernel = watch::Sender::default();
-        let of_storage = watch::Sender::default();
+        let kernel_problems = watch::Sender::default();
+        let storage_problems = watch::Sender::default();
         tokio::join!(
             kvm,
-            self.watch(&of_kernel),
-            storage::watch(self.data_dir.clone(), &of_storage),
-            self.publish(&hello, [&of_kernel, &of_storage])
+            self.watch(&kernel_problems),
+            storage::watch(self.data_dir.clone(), &storage_problems),
+            self.publish(&hello, [&kernel_problems, &storage_problems])
         );
     }
 

@@ -79,6 +79,7 @@ struct Task {
     may_run: bool,
 }
 
+/// Returns the directory that has the proxy's settings, maps and certificates.
 pub fn directory(data_dir: &Path) -> PathBuf {
     // Processes are found by this path, so it must not depend on how the agent was started.
     data_dir
@@ -109,6 +110,7 @@ fn read_settings(directory: &Path) -> io::Result<ProxySettings> {
     }
 }
 
+/// Keeps the proxy in step with its settings and sites, and starts it again if it ends.
 pub async fn run(parts: Parts) {
     let stored = read_settings(&parts.directory).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot read the proxy's settings; waiting for the leader's");
@@ -127,6 +129,7 @@ pub async fn run(parts: Parts) {
         failure::track(PROXY, &served);
         let fetched = task.fetch_certificates().await;
         failure::track(CERTIFICATES, &fetched);
+        // Without a pause, the next pass waits for a change.
         let pause = match (served, fetched) {
             (Ok(()), Ok(())) if task.running.is_some() && task.certificates.has_pending() => {
                 Some(Duration::ZERO)
@@ -224,7 +227,8 @@ impl Task {
         Ok(())
     }
 
-    /// After an error the proxy's contents are unknown, so the next pass starts a new process.
+    /// Gives the running process the changes of the sites. After an error its contents are unknown,
+    /// so the next pass starts a new process.
     async fn update(&mut self, mut running: Running, sites: Sites) -> io::Result<()> {
         let admin = Admin::new(&self.parts.directory);
         admin

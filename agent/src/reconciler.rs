@@ -120,6 +120,7 @@ pub struct Reconciler<D, I> {
     /// Passed on once the driver and the core know it.
     pub storage: watch::Sender<Arc<storage::Desired>>,
     pub warm: watch::Sender<Vec<GuestSpec>>,
+    /// This host was removed from the cluster, and the shutdown of its guests has begun.
     is_retired: bool,
 }
 
@@ -219,6 +220,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
         tracing::warn!("this host was removed from its cluster, and shuts its guests down");
         let instances: Vec<InstanceId> = self.core.view().instances.keys().copied().collect();
+        // An empty list starts nothing, and a fence epoch that no lease has renews no deadline.
         self.feed(Input::Desired {
             desired_list: Vec::new(),
             unlisted: None,
@@ -347,6 +349,7 @@ const LEASE_DEADLINE: Work = Work {
     advice: "check the agent's data directory; guests with a lease are stopped meanwhile",
 };
 
+/// Presses the guest's power button, and cuts its power after `SHUTDOWN_GRACE`.
 async fn shut_down(driver: Arc<impl Driver>, instance: InstanceId) {
     if let Err(error) = driver.power_button(instance).await {
         tracing::debug!(%instance, %error, "a guest of a removed host gets no power button");

@@ -205,7 +205,7 @@ fn start_proxy(
     settings
 }
 
-/// Returns the controllers whose route gives the overlay address, unless that is configured.
+/// Returns the controllers whose route gives the overlay address, or none if that is configured.
 fn overlay_routes(config: &Config) -> Vec<String> {
     match config.overlay_address {
         Some(_) => Vec::new(),

@@ -75,7 +75,7 @@ pub struct VolumeSpec {
     pub iops: u32,
     pub mib_per_s: u32,
     pub destroy: bool,
-    /// The number of the new contents that it must get, in place of any that it has.
+    /// The number of a pending refill, which replaces any contents that the volume has.
     pub refill: Option<u64>,
     /// The disk of this host that must become the volume.
     pub displaced: Option<DiskId>,
@@ -319,7 +319,8 @@ impl Volumes {
         Ok(spec.refill.is_some() && spec.refill != read_json(&self.path(spec.id, "refill"))?)
     }
 
-    /// Call this after the new contents are in place, and before a guest gets them.
+    /// Records that a refill is done. Call this after the new contents are in place, and before a
+    /// guest gets them.
     pub fn set_refilled(&self, id: VolumeId, refill: u64) -> io::Result<()> {
         durable::replace(
             &self.path(id, "refill"),

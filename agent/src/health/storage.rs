@@ -72,7 +72,8 @@ fn check(data_dir: &Path) -> Vec<Problem> {
     shortage.into_iter().chain(unwritable).collect()
 }
 
-/// A file system that cannot be examined fails the writes too, which report the cause.
+/// Returns the problem of a disk that is short of space. A file system that cannot be examined has
+/// none here, because the test writes fail too and report the cause.
 fn shortage(data_dir: &Path) -> Option<Problem> {
     let counts = rustix::fs::statvfs(data_dir).ok()?;
     let space = Space::from_blocks(counts.f_bavail, counts.f_blocks, counts.f_frsize);
@@ -87,7 +88,7 @@ fn shortage(data_dir: &Path) -> Option<Problem> {
     Some(Problem::new("disk space", effect, space.shortage()?).advise(&advice, []))
 }
 
-/// The file has no name, so no other task sees it and no crash leaves it behind.
+/// Makes a test write. The file has no name, so no other task sees it and no crash leaves it behind.
 fn write_into(directory: &Path) -> io::Result<()> {
     tempfile::tempfile_in(directory)?.write_all(&[0])
 }

@@ -39,6 +39,7 @@ fn digest_slowly(path: &Path, is_over: &dyn Fn() -> bool) -> io::Result<String> 
 }
 
 impl<S: BlobSource> Cache<S> {
+    /// Checks the cache at long intervals, and sooner after a check that has failed.
     pub async fn scrub_forever(self: Arc<Self>) {
         tokio::time::sleep(FIRST_AFTER).await;
         loop {

@@ -154,7 +154,8 @@ impl Translations {
             return new_destination != *guest;
         }
         if ALIASES.has(destination) && new_destination != destination {
-            return self.aliases.get(&(destination.to_bits() as u16)) != Some(&new_destination);
+            let lower_half = destination.to_bits() as u16;
+            return self.aliases.get(&lower_half) != Some(&new_destination);
         }
         // No rule translates this destination any more.
         if new_destination != destination {

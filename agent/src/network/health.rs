@@ -207,7 +207,7 @@ pub fn checks(
             let check = Check {
                 namespace: namespace.clone(),
                 epoch: port.epoch,
-                // Requests from a service's address do not keep a guest awake.
+                // An HTTP check comes from the resolver's address, so that it keeps no guest awake.
                 source: if balancer.health.path.is_empty() {
                     subnet.gateway
                 } else {
@@ -281,6 +281,8 @@ async fn request(
 ) -> io::Result<()> {
     /// The rest of a longer answer is not read, and its connection is reset.
     const ANSWER_BYTES_MAX: u64 = 64 << 10;
+    /// The check waits this long for what follows the status.
+    const REST_WAIT: Duration = Duration::from_millis(500);
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: nube-health-check\r\nConnection: close\r\n\r\n"
     );
@@ -297,11 +299,8 @@ async fn request(
         .and_then(|rest| rest.get(2..)?.parse::<u32>().ok());
     // Reading on spares the server an error in its log. The status stands whatever follows it.
     let mut rest = stream.take(ANSWER_BYTES_MAX);
-    let _unfinished = tokio::time::timeout(
-        Duration::from_millis(500),
-        tokio::io::copy(&mut rest, &mut tokio::io::sink()),
-    )
-    .await;
+    let mut sink = tokio::io::sink();
+    let _unfinished = tokio::time::timeout(REST_WAIT, tokio::io::copy(&mut rest, &mut sink)).await;
     match status.ok_or_else(not_http)? {
         status if statuses.iter().any(|range| range.contains(&status)) => Ok(()),
         status => Err(io::Error::other(format!("HTTP status {status}"))),

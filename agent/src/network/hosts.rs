@@ -1,11 +1,10 @@
 //! Tracks the other hosts of the overlay and keeps WireGuard connected to them. Driven by the
 //! network task.
 
-use std::time::Duration;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use nube_os::problem::Effect;
 use nube_proto::agent::v1::OverlayHost;

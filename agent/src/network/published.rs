@@ -24,16 +24,18 @@ pub const ALIASES: Ipv4Prefix = Ipv4Prefix::fixed([240, 0, 0, 0], 4);
 /// What the proxy does with the requests for one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
+    /// The number of the network that the name leads to.
     pub network: u32,
     pub is_secure: bool,
     pub certificate_version: u64,
     pub backends: Vec<Backend>,
 }
 
+/// A target of a name, as the proxy sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
     pub alias: SocketAddrV4,
-    /// Otherwise it only finishes the requests that it has.
+    /// If this is false, the backend only finishes the requests that it has.
     pub takes_requests: bool,
     /// The clients that its security groups let in.
     pub allowed: Vec<IpPrefix>,
@@ -144,11 +146,13 @@ fn allowed_ranges(spec: &NetworkSpec, target: &Target<'_>) -> Vec<IpPrefix> {
 /// Keeps the ranges of one name within their limit. A list that several targets share counts once.
 #[derive(Default)]
 struct RangeBudget {
+    /// How many of its ranges each list has kept.
     granted: BTreeMap<Vec<IpPrefix>, usize>,
     used: usize,
 }
 
 impl RangeBudget {
+    /// Cuts a list down to what the budget has left, or to what the same list has got before.
     fn limit(&mut self, mut ranges: Vec<IpPrefix>) -> Vec<IpPrefix> {
         let count = self.granted.entry(ranges.clone()).or_insert_with(|| {
             let count = ranges.len().min(CLIENT_RANGES_PER_NAME_MAX - self.used);
@@ -217,7 +221,7 @@ impl Served {
         }
     }
 
-    /// Drops the sites of all other networks.
+    /// Drops the sites of the networks whose numbers `is_kept` rejects.
     pub fn retain(&mut self, is_kept: impl Fn(u32) -> bool) {
         for (number, names) in
             Vec::from_iter(self.names.extract_if(.., |number, _| !is_kept(*number)))
@@ -226,7 +230,7 @@ impl Served {
         }
     }
 
-    /// A name that has moved to another network stays.
+    /// Removes these names of a network, except those that have moved to another one.
     fn remove<'a>(&mut self, number: u32, names: impl Iterator<Item = &'a String>) {
         for name in names {
             if self

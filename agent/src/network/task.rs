@@ -63,9 +63,9 @@ pub struct Parts {
     pub tell: mpsc::Sender<Message>,
     pub store: Store,
     pub hosts: Hosts,
-    /// The route to these gives the overlay address. It is empty if the address is configured.
+    /// The route to these gives the overlay address. The list is empty if that is configured.
     pub controllers: Vec<String>,
-    /// The task keeps its overlay address and its silent peers current.
+    /// The task keeps the overlay address and the silent peers in this handshake current.
     pub hello: watch::Sender<Hello>,
     pub traffic_report: Duration,
     pub services: Services,
@@ -101,7 +101,7 @@ pub struct Task {
     changed: Changes,
     /// Why the last pass was incomplete.
     failure: Option<String>,
-    /// The stored list of networks is the latest.
+    /// Whether the latest list of networks has been stored.
     is_stored: bool,
     overlay: overlay::History,
 }

@@ -19,7 +19,7 @@ pub struct Admin {
     directory: PathBuf,
 }
 
-/// Only the first line of a command is quoted, because a key may follow it.
+/// Describes a refusal. Only the command's first line is quoted, because a private key may follow.
 fn refused(command: &str, answer: &str) -> io::Error {
     let quoted = String::from_iter(command.lines().next().unwrap_or_default().chars().take(100));
     io::Error::other(format!(
@@ -42,6 +42,7 @@ impl Admin {
         Ok(BufReader::new(stream))
     }
 
+    /// Sends a command, and returns its whole answer.
     pub async fn ask(&self, command: &str) -> io::Result<String> {
         let exchange = async {
             let mut answer = Vec::new();

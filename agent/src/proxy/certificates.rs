@@ -18,7 +18,7 @@ use crate::session::link::client;
 
 const FOLDER: &str = "certificates";
 pub const LIST: &str = "certificates.list";
-/// Changes of the sites wait for this many fetches at most.
+/// One pass fetches at most this many certificates, because changes of the sites wait for it.
 const FETCHES_AT_ONCE: usize = 16;
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 
@@ -30,7 +30,8 @@ pub struct Certificates {
     pending: BTreeSet<String>,
 }
 
-/// Returns the path below the proxy's directory. A DNS name can be too long for a file's name.
+/// Returns the path of a name's certificate, below the proxy's directory. It has a hash of the name,
+/// because a DNS name can be too long for a file's name.
 fn file(name: &str) -> String {
     format!(
         "{FOLDER}/{}.pem",
@@ -47,7 +48,7 @@ async fn fetch(controllers: &Controllers, name: &str) -> io::Result<FetchedCerti
         match tokio::time::timeout(ANSWER_WAIT, client(channel).fetch_certificate(request)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status.message().clone_into(&mut cause),
-            Err(late) => cause = late.to_string(),
+            Err(elapsed) => cause = elapsed.to_string(),
         }
     }
     Err(io::Error::other(format!(
@@ -140,7 +141,8 @@ impl Certificates {
             .await
     }
 
-    /// Fetches and installs some of the pending certificates. One that fails does not hold up others.
+    /// Fetches and installs the first pending certificates. One that fails does not stop the others
+    /// of this pass.
     pub async fn fetch_some(&mut self, admin: &Admin, controllers: &Controllers) -> io::Result<()> {
         let names = Vec::from_iter(self.pending.iter().take(FETCHES_AT_ONCE).cloned());
         let fetched =

@@ -33,7 +33,7 @@ pub struct Resources {
 }
 
 impl Settings {
-    /// Returns `None` for a host that runs no proxy.
+    /// Validates the leader's settings. Returns `None` for a host that runs no proxy.
     pub fn check(wire: &ProxySettings) -> Result<Option<Self>, String> {
         let port = |number: u32| u16::try_from(number).ok().filter(|port| *port != 0);
         let Some(http_port) = port(wire.http_port) else {
@@ -67,6 +67,7 @@ impl Settings {
         }))
     }
 
+    /// Returns the addresses on which the proxy listens.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let all = || vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         let hosts: Vec<IpAddr> = self.listen.map_or_else(all, |address| vec![address]);
@@ -93,7 +94,7 @@ impl Settings {
         let Some((console_name, console_port)) = &self.console else {
             return (plain + &binds(self.https_port, &tls), String::new());
         };
-        // The process before this one still has its own socket.
+        // The name is random, because the process before this one still has its own socket.
         let inner = format!("abns@nube-{:032x}", rand::random::<u128>());
         let shared = format!(
             "frontend shared
@@ -122,6 +123,7 @@ backend names
         )
     }
 
+    /// Returns the text of HAProxy's configuration.
     pub fn render(&self, resources: &Resources) -> String {
         let (binds, shared) = self.listeners(resources);
         let https_suffix = self

@@ -44,6 +44,7 @@ fn watch(pid: u32) -> io::Result<Option<Watched>> {
 
 /// Returns the processes that were started in this directory, each with its pid.
 pub fn find(directory: &Path) -> io::Result<Vec<(u32, Watched)>> {
+    // In `cmdline`, each argument ends with a zero byte.
     let start = [
         PROGRAM.as_bytes(),
         b"-C",
@@ -232,6 +233,7 @@ impl Process {
         }
     }
 
+    /// Waits until the process has ended, or can no longer be watched.
     pub async fn ended(&self) {
         if let Err(error) = self.0.gone().await {
             tracing::warn!(%error, "cannot watch the proxy");

@@ -12,7 +12,7 @@ use super::admin::{ANSWER_WAIT, Admin};
 use super::maps::changed_sites;
 use crate::network::published::Sites;
 
-/// The clients that each of some targets still lets in.
+/// The ranges of clients that a target still lets in, by its alias.
 type Remaining<'a> = BTreeMap<SocketAddrV4, Vec<&'a IpPrefix>>;
 
 /// Returns the targets from which a change has taken any client.
@@ -46,6 +46,7 @@ fn narrowed<'a>(before: &Sites, after: &'a Sites) -> Remaining<'a> {
     remaining
 }
 
+/// Returns what follows `key` in the first word of the line that starts with it.
 fn value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split_whitespace()
         .find_map(|word| word.strip_prefix(key))
@@ -63,6 +64,7 @@ fn stream_and_client(line: &str) -> Option<(String, IpAddr)> {
     ))
 }
 
+/// Parses the line of a stream that has its server's address, which is the target's alias.
 fn target(line: &str) -> Option<SocketAddrV4> {
     value(line.trim_start().strip_prefix("server=")?, "addr=")?
         .parse()
@@ -87,6 +89,7 @@ async fn forbidden_streams(admin: &Admin, remaining: &Remaining<'_>) -> io::Resu
     Ok(forbidden)
 }
 
+/// Ends the streams of the clients that `before` has let in and `after` does not.
 pub async fn cut_connections(admin: &Admin, before: &Sites, after: &Sites) -> io::Result<()> {
     let remaining = narrowed(before, after);
     if remaining.is_empty() {

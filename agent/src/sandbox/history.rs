@@ -53,7 +53,7 @@ impl History {
         }
     }
 
-    /// Fails only if the link does.
+    /// Sends the serial log and the usage file. Fails only if the link does.
     pub async fn send(&self, link: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let log = self.or_warn("serial log", self.port.tail(SERIAL_RING_BYTES));
         let usage = self.or_warn("usage", self.usage.bytes());
@@ -61,11 +61,13 @@ impl History {
         transfer::send_bytes(link, &usage).await
     }
 
-    /// Fails only if the link does. The guest must not have run on this host yet.
+    /// Stores what [`Self::send`] has sent. Fails only if the link does. The guest must not have run
+    /// on this host yet.
     pub async fn receive(&self, link: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         let log = transfer::receive_bytes(link).await?;
         let usage = transfer::receive_bytes(link).await?;
-        // Writes on another thread could create files after an aborted move has cleaned up.
+        // These writes block the task, because on another thread they could create files after an
+        // aborted move has cleaned up.
         let appended = log
             .chunks(HALF_BYTES as usize)
             .try_for_each(|half| self.port.append(half));

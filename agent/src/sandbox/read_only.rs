@@ -22,7 +22,8 @@ pub async fn watch(pid: u32) -> &'static str {
     }
 }
 
-/// Takes a line of `mountinfo`. A broken mount is writable while its file system is not.
+/// Returns whether a line of `mountinfo` shows a container's disk whose mount is writable while its
+/// file system is not.
 fn is_broken(line: &str) -> bool {
     let Some((mount, file_system)) = line.split_once(" - ") else {
         return false;
@@ -33,10 +34,10 @@ fn is_broken(line: &str) -> bool {
     let ["ext4", _, options] = Vec::from_iter(file_system.split(' '))[..] else {
         return false;
     };
-    let is_containers = point == DISK || std::path::Path::new(point).starts_with(VOLUMES);
+    let is_container_disk = point == DISK || std::path::Path::new(point).starts_with(VOLUMES);
     // Linux 6.15 has replaced `ro` with `emergency_ro`.
     let is_stopped = |option| ["ro", "emergency_ro"].contains(&option);
-    is_containers && mount_options.starts_with("rw") && options.split(',').any(is_stopped)
+    is_container_disk && mount_options.starts_with("rw") && options.split(',').any(is_stopped)
 }
 
 #[cfg(test)]

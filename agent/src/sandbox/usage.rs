@@ -109,7 +109,7 @@ impl UsageFile {
         }
     }
 
-    /// Creates the file if necessary, so it must not be called while the directory is removed.
+    /// Opens or creates the file, so it must not be called while the directory is being removed.
     pub fn writer(&self) -> io::Result<UsageWriter> {
         let file = File::options()
             .read(true)

@@ -207,7 +207,8 @@ impl Hub {
                 self.obey_networks(mirror::from_complete(networks))
             }
             Message::Networks(networks) => link.networks = Some(networks),
-            // Only a leader sends it, and this host may not have chosen that leader yet.
+            // These are taken from any link: only a leader sends them, and this host may not have
+            // chosen that leader yet.
             Message::Proxy(settings) => self.outputs.push(HubOutput::Proxy(settings)),
             Message::WarmImages(warm) => {
                 let specs = warm.specs.into_iter().map(convert::warm);

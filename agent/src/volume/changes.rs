@@ -165,6 +165,7 @@ fn position(offset: u64) -> io::Result<u32> {
     u32::try_from(offset / CHUNK_BYTES as u64).map_err(io::Error::other)
 }
 
+/// Returns where the chunk at this position starts, in bytes.
 pub fn offset(position: u32) -> u64 {
     u64::from(position) * CHUNK_BYTES as u64
 }

@@ -196,7 +196,7 @@ impl LocalDriver {
         transfer::receive(&mut link).await
     }
 
-    /// Creates the instance's record, port and empty disk.
+    /// Creates the instance's record, port and disk. The disk is empty unless a restore is pending.
     async fn prepare_arrival(
         &self,
         spec: &GuestSpec,

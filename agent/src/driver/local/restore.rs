@@ -58,7 +58,8 @@ impl LocalDriver {
         restoring.await.map_err(fault(STEP))
     }
 
-    /// Returns when the reconciler has ended the run that still has a volume's old contents.
+    /// Waits until the instance neither runs nor sleeps. Before a refill, the reconciler ends the run
+    /// that still has the volume's old contents.
     pub(super) async fn await_off(&self, instance: InstanceId) {
         while self.slot(instance).await.running().is_some() || self.sleepers.is_suspended(instance)
         {
@@ -95,6 +96,7 @@ impl LocalDriver {
         }
     }
 
+    /// Cuts the power of the guest that has the volume open, and waits until its writes are done.
     async fn stop_holder(&self, id: VolumeId) -> Result<(), DriverError> {
         if let Some(holder) = self
             .host

@@ -89,7 +89,8 @@ pub(super) fn answered_here(
     })
 }
 
-/// Adds the rules that end the chain for SNAT before a flow to a balancer's address is hidden.
+/// Adds the rules that let a balanced flow keep its client's address. They accept the flow in the
+/// chain for SNAT, so they must come before the rule that hides the client.
 pub(super) fn keep(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     for (addresses, balancer) in
         balance::all(policy).filter(|(_, balancer)| balancer.keeps_client_address)
@@ -109,7 +110,8 @@ pub(super) fn keep(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
                 );
             }
         }
-        // A guest's replies are routed to its host, unless it has reached itself.
+        // A client that is a guest keeps its address too, because the replies are routed to its host.
+        // The exception is a target that has reached itself.
         let targets = balancer
             .targets
             .keys()

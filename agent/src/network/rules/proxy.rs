@@ -19,7 +19,7 @@ use crate::host::nft::word::{
 };
 use crate::network::published::{self, ALIASES};
 
-/// Adds to the chain for DNAT, on the proxy's edge.
+/// Adds the rule that translates an alias to its guest, if this host runs the proxy.
 pub(super) fn translate(rules: &mut Rules, policy: &Policy<'_>) {
     let aliases = published::aliases(policy.spec);
     if aliases.is_empty() || policy.spec.outside.ways.proxy != policy.overlay {

@@ -70,7 +70,7 @@ pub struct Proxied {
     pub port: u16,
     pub is_down: bool,
     pub is_secure: bool,
-    /// This is 0 without a certificate of its own.
+    /// This is 0 if the name has no certificate of its own.
     pub certificate_version: u64,
 }
 

@@ -13,7 +13,8 @@ use crate::failure::{self, Work};
 use crate::host::link::Links;
 use crate::network::hosts::detect_address;
 
-/// The host works again at once, but firewalls and the uplink's ports may name its old address.
+/// A change of the address is reported for this long. The host works again at once, but firewalls and
+/// the uplink's ports may name its old address.
 const CHANGE_SHOWN: Duration = Duration::from_secs(600);
 
 const ADDRESS: Work = Work {
@@ -27,10 +28,12 @@ const ADDRESS_CHANGE: Work = Work {
     advice: "its guests have followed; update firewalls, and run `cloudctl uplink check`",
 };
 
+/// What earlier checks of the overlay have found.
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// A configured address need not be local, because a router may translate it.
     has_been_local: bool,
+    /// When the address last changed, and the text that reports it.
     last_change: Option<(Instant, String)>,
     silent_peers: BTreeSet<Ipv4Addr>,
 }

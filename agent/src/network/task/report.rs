@@ -56,12 +56,13 @@ impl Task {
         }
     }
 
-    /// Changes that cannot be stored are applied anyway.
+    /// Stores the changes for the next start. Those that cannot be stored are applied anyway.
     pub(super) fn store(&mut self, changes: &[NetworkChanges]) {
         let stored = self.parts.store.keep(changes, || self.desired.snapshot());
         self.is_stored = stored.is_ok();
         failure::track(STORE, &stored);
     }
+
     pub(super) fn check_targets(&mut self, by_number: &BTreeMap<u32, Present>) {
         let mut wanted = BTreeMap::new();
         for (number, guests) in by_number {

@@ -124,7 +124,8 @@ impl DeviceState {
         changes
     }
 
-    /// Keepalives renew the session with every host that can be reached.
+    /// Returns the hosts without a recent handshake. Keepalives renew the session with every host
+    /// that can be reached.
     pub fn silent_hosts(&self, now_s: u64) -> BTreeSet<Ipv4Addr> {
         let silent = self
             .peers

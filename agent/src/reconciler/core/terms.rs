@@ -76,6 +76,7 @@ impl Terms {
         now_ms >= self.ends_at_ms(extension_ms)
     }
 
+    /// Returns when the leased guests with this extension must have ended.
     pub fn ends_at_ms(&self, extension_ms: u64) -> u64 {
         match extension_ms == 0 || self.extended_from_ms == 0 {
             true => self.deadline_ms,

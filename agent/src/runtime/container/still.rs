@@ -29,6 +29,7 @@ use crate::volume::{Disk, VolumeSpec};
 
 const STEP: &str = "copy disk";
 
+/// How a disk is copied; see the table above.
 enum Method {
     Copy,
     Compare(Arc<Baseline>),
@@ -57,6 +58,7 @@ impl Copying {
         let from = File::open(&self.from)?;
         match &self.method {
             Method::Snapshot(spec) => Handle::current().block_on(host.ceph().remove_snapshot(spec)),
+            // Where cloning works, the copy during the freeze is a clone too, and needs no baseline.
             _ if rustix::fs::ioctl_ficlone(&self.copy.file, &from).is_ok() => {
                 self.method = Method::Copy;
                 Ok(())
@@ -91,6 +93,7 @@ impl Copying {
         }
     }
 
+    /// Returns the copy. That of a Ceph image is first read from its snapshot, which is then removed.
     async fn finish(self, host: &Host) -> io::Result<RawCopy> {
         let Method::Snapshot(spec) = &self.method else {
             return Ok(self.copy);
@@ -127,6 +130,7 @@ impl Containers {
         }
     }
 
+    /// Copies the disks at one instant. A running container is frozen only while they are captured.
     pub(super) async fn copy_still(
         &self,
         relock: Relock<'_>,

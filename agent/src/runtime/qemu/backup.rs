@@ -47,7 +47,7 @@ struct Target {
 /// What QEMU reports about a dirty bitmap.
 #[derive(Debug, Clone, serde::Deserialize)]
 struct Bitmap {
-    /// The bitmaps of running jobs have none.
+    /// This is empty for the bitmap of a running job.
     #[serde(default)]
     name: String,
     recording: bool,
@@ -146,8 +146,8 @@ impl Source<'_> {
             .await?
             .into_iter()
             .find(|bitmap| bitmap.name == name);
-        match bitmap.is_some_and(|bitmap| bitmap.dirty_bytes <= (copied.len() * CHUNK_BYTES) as u64)
-        {
+        let copied_bytes = (copied.len() * CHUNK_BYTES) as u64;
+        match bitmap.is_some_and(|bitmap| bitmap.dirty_bytes <= copied_bytes) {
             true => Ok(copied),
             false => Err(fault(
                 "the copy lacks changed blocks; the next one reads the whole disk",
@@ -227,6 +227,7 @@ async fn copy_running(
     copied
 }
 
+/// Copies the disks in one transaction, which also starts their next bitmaps.
 async fn copy_and_rotate(
     volumes: &Volumes,
     control: &Arc<Qmp>,

@@ -250,7 +250,7 @@ impl Qemu {
 
 /// A VM whose disks are about to be copied.
 pub(super) enum Vm {
-    /// It may be stopped or removed meanwhile, which ends the jobs.
+    /// The VM is not locked, so it may be stopped or removed meanwhile, which ends the jobs.
     Running(Arc<Qmp>, Option<Guest>),
     /// It stays locked, so that it starts only when its disks are free again.
     Stopped(Lock),

@@ -43,7 +43,7 @@ impl Ceph<'_> {
             .await
     }
 
-    /// Call [`Self::remove_snapshot`] first.
+    /// Takes the snapshot for a copy. Its name is fixed, so call [`Self::remove_snapshot`] first.
     pub async fn take_snapshot(self, spec: &VolumeSpec) -> io::Result<()> {
         self.rbd()?
             .run(&["snap", "create", "--no-progress", &name(spec)])
@@ -107,7 +107,9 @@ fn apply_diff(mut diff: impl Read, mut to: &File) -> io::Result<()> {
                 let length = u32::from_le_bytes(read_array(&mut diff)?);
                 io::copy(&mut diff.by_ref().take(length.into()), &mut io::sink())?;
             }
+            // This record has the image's size.
             b"s" => to.set_len(u64::from_le_bytes(read_array(&mut diff)?))?,
+            // These records describe a range with data or with zeros.
             kind @ (b"w" | b"z") => {
                 let offset = u64::from_le_bytes(read_array(&mut diff)?);
                 let length = u64::from_le_bytes(read_array(&mut diff)?);

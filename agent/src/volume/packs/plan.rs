@@ -43,9 +43,11 @@ pub struct Plan {
     pub index: BackupIndex,
     /// The packs before this one are reused.
     pub first_new: usize,
-    /// It has the data of the new packs.
+    /// The copy of the disk, from which the new packs are read.
     pub file: Arc<File>,
+    /// Only the chunks that a dirty bitmap lists were read.
     pub is_from_bitmap: bool,
+    /// An audit has found a changed chunk that the dirty bitmap does not list.
     pub contradicts_bitmap: bool,
 }
 
@@ -95,6 +97,7 @@ impl Previous {
             }
             _ => false,
         };
+        // The chunks that a partial copy lacks are those of the baseline.
         digests.retain(|position, _| extent.includes(*position));
         let earlier = baseline
             .into_iter()
@@ -160,15 +163,17 @@ fn choose_packs(previous: Vec<BackupPack>, needed: &Chunks) -> (Vec<BackupPack>,
 
 /// Returns how many packs of these sizes, the largest first, are reused.
 fn reused_count(sizes: &[u64]) -> usize {
-    let large = sizes.partition_point(|size| *size >= LARGE_BYTES);
+    let large_count = sizes.partition_point(|size| *size >= LARGE_BYTES);
     let is_outgrown = |number: &usize| {
         let smaller_bytes: u64 = sizes[number + 1..].iter().sum();
         smaller_bytes >= sizes[*number] * MERGE_FACTOR
     };
-    let first_merged = (large..sizes.len())
+    let first_merged = (large_count..sizes.len())
         .find(is_outgrown)
         .unwrap_or(sizes.len());
-    first_merged.min(large + SMALL_REUSED_MAX).min(REUSED_MAX)
+    first_merged
+        .min(large_count + SMALL_REUSED_MAX)
+        .min(REUSED_MAX)
 }
 
 /// Adds to a partial copy the unchanged chunks that must be stored again, from their dropped packs.

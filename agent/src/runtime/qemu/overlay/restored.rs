@@ -53,6 +53,8 @@ pub fn lay_out(
     write_tables(file, disk_bytes, hidden_bytes.min(disk_bytes), index)
 }
 
+/// Gives each chunk of `index` a place in the file, and writes the tables that lead there. Within the
+/// disk's first `hidden_bytes`, a cluster without a chunk reads as zeros instead of the image's data.
 pub(in crate::runtime::qemu) fn write_tables(
     file: &File,
     disk_bytes: u64,
@@ -77,6 +79,7 @@ pub(in crate::runtime::qemu) fn write_tables(
     let (_, header_clusters) = clusters(disk_bytes);
     let tables_end = (header_clusters + tables.len() as u64) * CLUSTER;
     let first_chunk = tables_end.div_ceil(CHUNK_BYTES as u64) as u32;
+    // This maps a chunk's position on the disk to its position in the file.
     let mut places = BTreeMap::new();
     for (position, place) in positions.into_iter().zip(first_chunk..) {
         places.insert(*position, place);
