@@ -15,7 +15,7 @@ use crate::visit::Visit;
 
 /// The lifetime of the notice's cookie, which only has to outlast one redirect.
 const NOTICE_SECONDS: u64 = 30;
-/// A notice travels in a cookie, which has at most 4 KiB. Encoding can triple it.
+/// A notice travels in a cookie, which holds at most 4 KiB, and percent-encoding can triple its size.
 const NOTICE_BYTES_MAX: usize = 1_300;
 
 /// What the browser gets after a successful action.

@@ -19,8 +19,8 @@ use crate::view::for_browser;
 
 /// The number of rows on one page of a list.
 pub const PAGE_SIZE: u32 = 50;
-/// A list of up to this many rows is sorted by name without being asked. Reading a longer one whole
-/// would slow down every view of it.
+/// A list of up to this many rows is always read whole, so that it can be sorted by name. Doing that
+/// for a longer one would slow down every view of it.
 const SHORT_LIST_ROWS_MAX: u32 = 200;
 /// The longest part of an invalid value that its error quotes.
 const QUOTED_CHARS_MAX: usize = 60;
@@ -69,7 +69,7 @@ impl Warnings {
         ));
     }
 
-    /// Removes them, and returns them as sentences for a browser.
+    /// Removes the warnings, and returns them as sentences for a browser.
     pub fn take(&self) -> Vec<String> {
         let mut warnings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let sentence = |text: String| capitalized(&for_browser(&text)) + ".";

@@ -74,7 +74,7 @@ impl Kind {
         [self.prefix, digits(id)].concat()
     }
 
-    /// Refuses what is no id of this kind, in Nube or at AWS.
+    /// Refuses a text that does not have the form of an id of this kind, either in Nube or at AWS.
     pub fn check_form(&self, id: &str) -> Result<()> {
         let is_hex = |digits: &&str| {
             digits

@@ -172,7 +172,8 @@ fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
 
 /// Returns whether a pattern of the operator matches a client's text, within the limit of steps.
 pub fn is_match(pattern: &str, text: &str) -> bool {
-    /// Enough for a few wildcards in the longest name. There may be hundreds of patterns.
+    /// This is enough for a few wildcards in the longest name, and small enough for hundreds of
+    /// patterns.
     const STEPS: u64 = 2_000;
     matches(&parse_pattern(pattern), text, &mut { STEPS })
 }

@@ -115,7 +115,8 @@ fn refused(refusal: &Refused) -> Fault {
     }
 }
 
-/// The advice must not send the request to AWS, which would get it with a key of this cluster.
+/// Returns the fault for a service that Nube lacks. Its advice must not lead users to send this
+/// cluster's keys to AWS.
 fn unknown_service(service: &str) -> Fault {
     Fault::unsupported(match service {
         "iam" => {

@@ -10,7 +10,7 @@ use crate::xml::{Xml, list};
 /// The label that holds the name by which the client chose the resource's zone.
 pub const GIVEN: &str = "aws:zone";
 
-/// An alias of one letter follows the name of the region, as in `us-east-1a`.
+/// Returns whether an alias is a single letter, which is appended to the region, as in `us-east-1a`.
 pub fn is_letter(name: &str) -> bool {
     name.len() == 1
 }
@@ -57,7 +57,8 @@ impl Zones {
         })
     }
 
-    /// Tools connect to this name, so it is the address unless the operator publishes a domain.
+    /// Returns the public DNS name for an address. Tools connect to it, so it is the address itself
+    /// unless the operator has set a domain.
     pub fn public_name(&self, address: &str) -> String {
         match self.settings.public_domain() {
             domain if domain.is_empty() || address.is_empty() => address.to_owned(),

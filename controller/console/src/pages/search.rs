@@ -80,7 +80,7 @@ fn addresses(object: &Object) -> Vec<String> {
     addresses
 }
 
-/// Returns the text to look for. Of a pasted URL, that is its address and port.
+/// Returns the text to look for. A pasted URL is reduced to its host and port.
 fn term(typed: &str) -> String {
     let typed = typed.to_lowercase();
     match typed.split_once("://") {
@@ -98,10 +98,10 @@ fn resource_row(
     let object = change.object.as_ref()?;
     let (name, _) = summary(object);
     let addresses = addresses(object);
-    let own_address = term.rsplit_once(':').map(|(address, _port)| address);
+    let without_port = term.rsplit_once(':').map(|(address, _port)| address);
     let has_address = addresses
         .iter()
-        .any(|address| address.contains(term) || Some(address.as_str()) == own_address);
+        .any(|address| address.contains(term) || Some(address.as_str()) == without_port);
     if !has_address && !name.to_lowercase().contains(term) && !change.id.contains(term) {
         return None;
     }

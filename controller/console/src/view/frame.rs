@@ -28,7 +28,7 @@ impl Frame<'_> {
         firsts
     }
 
-    /// The operator's pages lead out of a customer's project.
+    /// Returns the tab's link. Those for operators leave the project of the URL.
     fn link_to(&self, tab: &Tab) -> String {
         match tab.menu.is_for_operators() {
             true => tab.path.to_owned(),
@@ -46,7 +46,7 @@ impl Frame<'_> {
         self.current_tab().is_some_and(|tab| tab.menu == entry.menu)
     }
 
-    /// Returns the tabs of the page's menu entry, if the page is one of several.
+    /// Returns the tabs of the page's menu entry, if the page is itself a tab and has siblings.
     fn section_tabs(&self) -> Vec<&'static Tab> {
         let own = self.current_tab().filter(|tab| tab.path == self.visit.path);
         let siblings =

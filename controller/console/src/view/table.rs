@@ -7,7 +7,7 @@ use std::fmt::Display;
 use super::{Button, Field, Part, Value};
 use crate::visit::{PAGE_SIZE, Visit};
 
-/// A shorter list is read faster than it is searched.
+/// A table with fewer rows gets no search field, because it is quicker to read.
 const SEARCHED_ROWS_MIN: usize = 10;
 
 /// The link in a column's heading. It reverses the order if the table is sorted by that column.
@@ -33,7 +33,7 @@ impl SortLink {
 }
 
 impl Value {
-    /// `search` is in lower case.
+    /// Returns whether a text of the value contains `search`, which must be in lower case.
     fn contains(&self, search: &str) -> bool {
         let mut texts = [&self.text, &self.detail].into_iter().chain(&self.chips);
         texts.any(|text| text.to_lowercase().contains(search))
@@ -49,7 +49,7 @@ pub struct Table {
     pub rows: Vec<Vec<Value>>,
     pub next_page: Option<String>,
     pub search: Option<Field>,
-    /// One for each column, or none at all if the table cannot be sorted.
+    /// This has an entry for each column, or is empty if the table cannot be sorted.
     sort_links: Vec<Option<SortLink>>,
     pub selection_buttons: Vec<Button>,
 }

@@ -129,6 +129,7 @@ async fn requested(call: &Call<'_>) -> Result<String> {
     Ok(address.ok_or_else(absent)?.id)
 }
 
+/// Associates an address with an instance. With `move`, it is taken from another instance.
 pub async fn point_at(
     call: &Call<'_>,
     address: String,
@@ -164,6 +165,7 @@ async fn set_interface(
     Ok(())
 }
 
+/// Gives an address to a prepared interface, and to the instance that has that interface now, if any.
 async fn associate_with_prepared(
     call: &Call<'_>,
     id: String,
@@ -190,7 +192,8 @@ async fn associate_with_prepared(
         })
         .await?;
     }
-    // The label comes first. A launch at the same time then finds it, or is found below.
+    // The label is set first, so that a concurrent launch either sees it or is seen by the lookup
+    // below.
     set_interface(call, &mut address, Some(&prepared.id)).await?;
     match prepared.instance(call).await? {
         Some(instance) => point_at(call, id, instance.id, true).await,

@@ -160,7 +160,8 @@ pub async fn assign(call: &Call<'_>, instance: String, security_groups: Vec<Stri
     Ok(())
 }
 
-/// Returns these ids if they are groups of a network, or for none the id of its default group.
+/// Checks that the groups with these ids belong to the network, and returns the ids. For an empty list,
+/// it returns the id of the network's default group.
 pub async fn in_network(call: &Call<'_>, network: &str, ids: Vec<String>) -> Result<Vec<String>> {
     let mut groups = groups(call).await?;
     groups.retain(|group| group.network_id.is_empty() || group.network_id == network);

@@ -42,7 +42,7 @@ fn name(image: &v1::Image) -> String {
 }
 
 fn show(image: &v1::Image, alias: Option<&Alias>, owner: &String) -> Xml {
-    /// An alias looks this much older than its image, so that a search for the newest prefers that.
+    /// An alias looks this much older than its image, so that a search for the newest finds the image.
     const ALIAS_AGE_MS: u64 = 1_000;
     let name = alias
         .and_then(|alias| alias.name.clone())

@@ -28,6 +28,7 @@ pub fn dns_name(instance: &v1::Instance) -> String {
     format!("{}.{}.internal", instance.name, instance.network_name)
 }
 
+/// Returns the id of the instance's interface: that of a prepared one, or else one with its own digits.
 pub fn id(instance: &v1::Instance) -> String {
     tags::attribute(
         &instance.labels,
@@ -91,7 +92,7 @@ pub fn show(
 
 pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let prepared = prepared_interface::all(call).await?;
-    // The id of a prepared interface does not tell its instance.
+    // The id of a prepared interface is unrelated to its instance's, so all instances are read then.
     let ids = call.params.ids("NetworkInterfaceId", &INTERFACE)?;
     let mut instances =
         instance::including(call, if prepared.is_empty() { ids } else { Vec::new() }).await?;

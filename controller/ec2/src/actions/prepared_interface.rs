@@ -1,5 +1,5 @@
-//! Network interfaces that are created before their instance. Such an interface is the stored
-//! subnet, address and groups of a launch, and the instance's own port then shows its id.
+//! Network interfaces that are created before their instance. Such an interface only stores a
+//! subnet, an address and groups for a launch. The instance's own port then shows the interface's id.
 
 use nube_proto::v1::{self, LaunchTemplate};
 use nube_types::Labels;
@@ -14,7 +14,7 @@ use crate::tags;
 use crate::xml::{EMPTY, Xml, done, list};
 use crate::zones::Zones;
 
-/// The label of an instance or an elastic address that has the id of its interface.
+/// The label in which an instance or an elastic address records the id of its prepared interface.
 pub const LABEL: &str = "aws:interface";
 const SUBNET_ID: &str = "aws:subnet";
 const ADDRESS: &str = "aws:private-ip";
@@ -110,7 +110,7 @@ pub async fn show_available(
         })
         .await
     {
-        // Nothing keeps its subnet from being deleted.
+        // A prepared interface does not keep its subnet from being deleted.
         Err(fault) if fault.is("NOT_FOUND") => v1::Subnet::default(),
         subnet => subnet?,
     };
@@ -230,7 +230,7 @@ pub async fn expand(call: &Call<'_>, values: &mut Values, count: u32) -> Result<
             "Only one instance can be launched with an existing interface",
         ));
     }
-    // A retry of this request finds its own instance.
+    // The instance of an earlier attempt of this request is no conflict.
     let is_another =
         |instance: &v1::Instance| instance.labels.get(reservation::LABEL) != Some(&call.digits());
     if let Some(instance) = prepared.instance(call).await?.filter(is_another) {

@@ -8,6 +8,7 @@ use crate::xml::{EMPTY, Xml};
 /// The label with the digits of an instance's reservation.
 pub const LABEL: &str = "aws:reservation";
 
+/// Returns the id of the instance's reservation. An instance without the label has one of its own.
 pub fn id(instance: &v1::Instance) -> String {
     format!(
         "r-{}",
@@ -18,7 +19,7 @@ pub fn id(instance: &v1::Instance) -> String {
     )
 }
 
-/// Returns the position in its launch, from 0. Instances are named `vm-DIGITS-1` and so on.
+/// Returns the instance's position in its launch, from 0. Instances are named `vm-DIGITS-1` and so on.
 pub fn launch_index(instance: &v1::Instance) -> u32 {
     let name = instance
         .name

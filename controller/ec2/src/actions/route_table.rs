@@ -186,6 +186,7 @@ async fn set_route(call: &Call<'_>, gateway: Option<String>, expects_route: bool
     Ok(done())
 }
 
+/// Records the gateway of the route for `::/0`. An empty gateway removes the route.
 async fn set_ipv6_route(call: &Call<'_>, table: &v1::RouteTable, gateway: &str) -> Result<Xml> {
     let target = (ROUTE_TABLE.native, &table.id);
     if gateway.is_empty() {
@@ -197,13 +198,9 @@ async fn set_ipv6_route(call: &Call<'_>, table: &v1::RouteTable, gateway: &str) 
             "Nube routes ::/0 only to an internet gateway",
         ));
     }
-    if GATEWAY
-        .find(super::gateway::gateways(call).await?, gateway, |gateway| {
-            &gateway.id
-        })?
-        .network_id
-        != table.network_id
-    {
+    let gateways = super::gateway::gateways(call).await?;
+    let internet_gateway = GATEWAY.find(gateways, gateway, |gateway| &gateway.id)?;
+    if internet_gateway.network_id != table.network_id {
         return Err(call
             .params
             .invalid("GatewayId", "attach it to the route table's VPC first"));

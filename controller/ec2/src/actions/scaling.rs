@@ -24,7 +24,7 @@ use crate::zones::Zones;
 const TEMPLATE: &str = "aws:launch-template";
 const TEMPLATE_NAME: &str = "aws:launch-template-name";
 const VERSION: &str = "aws:launch-template-version";
-/// The label with the name of its launch configuration. It is empty for a group with a template.
+/// The label with the name of a group's launch configuration. It is empty for a group with a template.
 const CONFIGURATION: &str = "aws:launch-configuration";
 /// The label with the zones as the client named them. It is empty for a group with subnets.
 const ZONES: &str = "aws:zones";
@@ -126,7 +126,7 @@ fn launch_configuration(group: &ScalingGroup) -> Option<&String> {
         .filter(|name| !name.is_empty())
 }
 
-/// Returns the id of the group's launch template. A launch configuration takes its place.
+/// Returns the id of the group's launch template, unless a launch configuration has replaced it.
 fn launch_template(group: &ScalingGroup) -> Option<&String> {
     group
         .labels
@@ -134,7 +134,8 @@ fn launch_template(group: &ScalingGroup) -> Option<&String> {
         .filter(|_| launch_configuration(group).is_none())
 }
 
-/// Returns whether its members' settings come from this endpoint, and not from `cloudctl`.
+/// Returns whether the group's members come from a launch template or a launch configuration. Those of
+/// a group from `cloudctl` do not.
 fn has_source(group: &ScalingGroup) -> bool {
     launch_configuration(group)
         .or(launch_template(group))
@@ -247,7 +248,8 @@ async fn read_settings(
         ..Default::default()
     };
     let mut places = places?;
-    // A member takes the first place that fits its host, and the first default subnet fits all.
+    // A member takes the first place that fits its host. The first default subnet fits every host, so
+    // it goes last.
     if subnet_ids.is_some() && zones.settings.default_subnet_per_zone.is_some() {
         let default = vpc::default(call).await?;
         places.sort_by_key(|subnet| digits(subnet) == digits(&default));

@@ -16,6 +16,7 @@ const KIND: &str = "aws:kind";
 /// The API's kind of these records, for labels.
 pub const NATIVE: &str = crate::id::TEMPLATE.native;
 
+/// A kind of stored resource, as the value of its label `aws:kind`.
 #[derive(Clone, Copy)]
 pub struct Stored(&'static str);
 
@@ -23,6 +24,7 @@ pub const LAUNCH_CONFIGURATION: Stored = Stored("launch-configuration");
 pub const TARGET_GROUP: Stored = Stored("target-group");
 pub const INTERFACE: Stored = Stored("interface");
 
+/// Returns whether the record is one of these resources, and not a real launch template.
 pub fn is_stored(template: &LaunchTemplate) -> bool {
     template.labels.contains_key(KIND)
 }
@@ -37,8 +39,8 @@ impl Stored {
         .await
     }
 
-    /// Fails with the cause `NAME_TAKEN` if one of this kind has the name. The parameters are
-    /// encrypted, and only members can read them.
+    /// Stores a resource of this kind. It fails with the cause `NAME_TAKEN` if another has the name.
+    /// The parameters are encrypted, and only members can read them.
     pub async fn create(
         self,
         call: &Call<'_>,

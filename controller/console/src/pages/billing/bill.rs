@@ -29,7 +29,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Formats a total in cents. The explanation of a line has the exact figure.
+/// Formats a total, rounded to cents. The explanation of a line has the exact amount.
 pub fn cost(nanos: i64, currency: &str) -> String {
     format!("{} {currency}", cents(nanos))
 }
@@ -87,7 +87,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .every(30))
 }
 
-/// The bill has only the project's own usage, but its invoice also has that of its children.
+/// Returns a note on what the child projects have spent, if anything. The bill has only the project's
+/// own usage, but its invoice also has theirs.
 async fn children_spending(visit: &Visit) -> Result<Option<Part>> {
     let budget = super::budget::get(visit).await?;
     let spent = cost(budget.children_spent_nanos, &budget.currency);

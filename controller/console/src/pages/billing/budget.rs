@@ -114,7 +114,7 @@ pub fn card(visit: &Visit, budget: &Budget) -> Card {
     }
 }
 
-/// Says how long the credit or the budget lasts.
+/// Returns a sentence on how long the credit or the budget lasts.
 pub fn funds(left: &Runway) -> String {
     let vat = match left.is_credit {
         true => " A payment includes VAT, and this figure does not.",

@@ -245,7 +245,8 @@ fn amount_field() -> Field {
         .argument()
 }
 
-/// Repeats the amount with its cents, so that 2000 is not taken for 20.00.
+/// Adds the fields of a credit. The preview repeats the amount with its cents, so that 2000 is not
+/// taken for 20.00.
 fn with_credit_fields(visit: &Visit, mut form: Form) -> Form {
     if let Ok(nanos) = parse_positive_amount(&visit.get("amount_nanos")) {
         form = form.preview(Part::Tiles(vec![Tile::new("Amount", money(nanos, 2))]));
@@ -342,6 +343,8 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     })
 }
 
+/// Adds the billing details that wait for approval. Their etag keeps a later edit from being approved
+/// unseen.
 async fn with_pending_buyer(visit: &Visit, form: Form) -> Result<Form> {
     let pending = party::get(visit).await?.pending_buyer;
     let version = Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref()));

@@ -23,12 +23,13 @@ async fn list(visit: &Visit) -> Result<Vec<Payment>> {
         .call("list payments", ListPaymentsRequest {})
         .await
     {
-        // A controller of 0.3.0 records none.
+        // A controller of 0.3.0 records no payments.
         Err(error) if error.is_unimplemented() => Ok(Vec::new()),
         response => Ok(response?.payments),
     }
 }
 
+/// Returns the card with the project's payments. A cluster admin also gets buttons to remove them.
 pub async fn card(visit: &Visit) -> Result<Card> {
     let payments = list(visit).await?;
     let removal = |payment: &Payment| {

@@ -297,7 +297,7 @@ fn edited_version(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     Ok(version)
 }
 
-/// Only a price per hour without free units or tiers can have a cap.
+/// Returns the field for the monthly cap. Only a price per hour without free units or tiers has one.
 fn cap_field(old: Option<&Price>, currency: &str) -> Option<Field> {
     let old = old.cloned().unwrap_or_default();
     let is_per_gib = matches!(old.unit(), PriceUnit::Gib | PriceUnit::GibHour);

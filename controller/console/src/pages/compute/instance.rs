@@ -31,7 +31,8 @@ use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Value}
 use crate::visit::{Role, Visit};
 
 const PROTECTED: &str = "It is protected; edit it first";
-/// The API counts an instance that is asleep as running.
+/// The value of the state filter for sleeping instances. The API counts them as running, so the console
+/// selects them itself.
 const ASLEEP: &str = "asleep";
 const STATES: [InstanceState; 8] = [
     InstanceState::Running,

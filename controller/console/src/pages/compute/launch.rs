@@ -192,7 +192,7 @@ async fn launch(visit: Visit) -> Result<Done> {
     {
         Ok(response) => response.instances,
         Err(error) => {
-            // Without an answer, the form is submitted again and needs the same group.
+            // Without an answer the launch may have succeeded, and its retry needs the same group.
             if let Some(group) = open_group.filter(|_| error.exit() != Exit::Unavailable) {
                 public::discard_group(&visit, group).await;
             }

@@ -88,6 +88,7 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
         .with(key.details())
 }
 
+/// Returns the page with a new key's secret, and with examples of its use.
 fn show_new(visit: &Visit, created: &CreateAccessKeyResponse) -> Done {
     for warning in &created.warnings {
         visit.warnings.add(warning.clone());

@@ -54,7 +54,7 @@ async fn form(visit: Visit) -> Result<Form> {
     )
     .summary("Members without another project lose their account. This cannot be undone.")
     .danger();
-    // The dry run brings the warnings about unpaid invoices and credit.
+    // A dry run makes the API send its warnings about unpaid invoices and unused credit.
     let dry_run = CloseProjectRequest {
         request_id: DRY_RUN_ID.to_owned(),
         name: name.clone(),

@@ -69,7 +69,7 @@ async fn expose_form(visit: Visit) -> Result<Form> {
         "Open the server's firewall on this port, to everybody",
     );
     if visit.is_checked("open") {
-        // The only warning is that the firewall blocks the port.
+        // The quote's only warning is that the firewall blocks the port, which this form opens.
         visit.warnings.take();
     }
     Ok(Form::new("Expose a port", "Expose port", "expose")

@@ -46,6 +46,7 @@ pub async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     Ok(list.security_groups)
 }
 
+/// Returns the instance's security groups with their rules. A deleted instance has none.
 pub async fn of_instance(visit: &Visit, instance: &Instance) -> Result<Vec<SecurityGroup>> {
     // The groups of a deleted instance may be gone.
     let names = instance

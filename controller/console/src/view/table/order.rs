@@ -15,6 +15,8 @@ pub enum Piece {
     Text(String),
 }
 
+/// Returns the sort key of a text: its amount or size, or else its runs of digits and of other
+/// characters.
 pub fn key(text: &str) -> Vec<Piece> {
     if let Some(quantity) = quantity(text) {
         return vec![Piece::Number(quantity)];
@@ -27,6 +29,7 @@ pub fn key(text: &str) -> Vec<Piece> {
 
 /// Reads an amount of money or a size, in billionths.
 fn quantity(text: &str) -> Option<i128> {
+    // An amount below one cent sorts right after zero.
     if text.starts_with("less than ") {
         return Some(1);
     }

@@ -51,11 +51,13 @@ impl Kind {
         resource.strip_prefix(self.name)?.strip_prefix('/')
     }
 
+    /// Returns whether the ARN is of this kind.
     pub fn has(self, arn: &str) -> bool {
         self.path(arn).is_some()
     }
 
-    /// Returns the digits of the ids at an ARN's end: those of its load balancer first.
+    /// Returns the digits of the ids at an ARN's end. For a listener or a rule, those of the load
+    /// balancer come first.
     pub fn ids<const COUNT: usize>(self, arn: &str) -> Result<[&str; COUNT]> {
         let ids = self
             .path(arn)
@@ -68,6 +70,7 @@ impl Kind {
         })
     }
 
+    /// Returns the fault for a resource of this kind that does not exist.
     pub fn absent(self, reference: &str) -> Fault {
         Fault::new(
             self.absent,

@@ -1,5 +1,5 @@
 //! The attributes of load balancers and target groups. Most take only AWS's default, which
-//! Terraform sends for every resource. A value that differs from it is a label.
+//! Terraform sends for every resource. The values of the others are stored as labels.
 
 use nube_types::Labels;
 

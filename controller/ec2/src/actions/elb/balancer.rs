@@ -19,14 +19,16 @@ use crate::zones::Zones;
 
 /// The API's kind, for labels.
 pub const NATIVE: &str = "load_balancer";
+/// The label with `application` or `network`. It marks the load balancers that this API has created.
 const TYPE: &str = "aws:type";
-/// The label with the digits of its subnets. The first has its address.
+/// The label with the digits of a load balancer's subnets. Its address is in the first one.
 const SUBNETS: &str = "aws:subnets";
 /// More ids would not fit the label.
 const SUBNETS_MAX: usize = 15;
 /// Each listener is a label whose key is this and the digits of its id.
 const LISTENER_PREFIX: &str = "aws:listener:";
-/// Other requests and every change of a target's health can outdate the revision of an attempt.
+/// A change is tried this often, because other requests and every change of a target's health can
+/// outdate the revision that it has read.
 const ATTEMPTS_MAX: usize = 20;
 
 #[derive(Clone)]
@@ -36,7 +38,7 @@ pub struct Balancer {
     pub listeners: BTreeMap<String, Listener>,
 }
 
-/// The API needs a target label, and no instance has this one.
+/// Returns a target label that no instance has, because the API needs at least one.
 fn no_targets() -> Labels {
     Labels::from([registration("none")])
 }
@@ -81,14 +83,16 @@ impl Balancer {
         self.listeners.values().find_map(Listener::target_group)
     }
 
-    /// Also returns the group of a default action that a rule overrides.
+    /// Returns the ids of all target groups that its listeners name, even in a default action that a
+    /// rule overrides.
     pub fn named_target_groups(&self) -> impl Iterator<Item = &String> {
         self.listeners
             .values()
             .flat_map(Listener::named_target_groups)
     }
 
-    /// Only without groups of its own can a load balancer leave the decision to its targets'.
+    /// Returns whether targets see their clients' addresses. The API allows that only for a load
+    /// balancer without security groups of its own.
     pub fn keeps_client_address(&self) -> bool {
         self.native.security_group_ids.is_empty()
     }
@@ -181,6 +185,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Balancer>> {
     Ok(balancers.into_iter().filter_map(Balancer::new).collect())
 }
 
+/// Finds a load balancer by its id, or by the digits of that id as an ARN has them.
 pub fn by_digits<'a>(balancers: &'a [Balancer], id: &str) -> Option<&'a Balancer> {
     balancers
         .iter()
@@ -192,6 +197,7 @@ pub fn by_arn<'a>(balancers: &'a [Balancer], text: &str) -> Result<&'a Balancer>
     by_digits(balancers, id).ok_or_else(|| arn::BALANCER.absent(text))
 }
 
+/// Returns the load balancer that `LoadBalancerArn` names.
 pub async fn requested(call: &Call<'_>) -> Result<Balancer> {
     by_arn(&all(call).await?, call.params.required("LoadBalancerArn")?).cloned()
 }
@@ -221,13 +227,15 @@ async fn try_change(
     }
     let request = after.update(group)?;
     if before.target_group().is_some() && before.target_group() != after.target_group() {
-        // The API keeps a load balancer from dropping the members of a group that it checks.
+        // Scaling groups are detached first, because the API refuses target labels that their members
+        // lack.
         scaling::balancing::follow(call, Some(id)).await?;
     }
     call.change(request).await
 }
 
-/// Changes a load balancer's listeners or groups. Terraform changes several listeners at once.
+/// Applies `edit` to a load balancer, and then removes the labels of deleted listeners and rules. It
+/// retries after a conflict, because Terraform changes several listeners at once.
 pub async fn change(
     call: &Call<'_>,
     id: &str,
@@ -244,7 +252,7 @@ pub async fn change(
         }
         result = try_change(call, id, &edit).await;
     }
-    // A failed attempt may have detached groups too.
+    // This also runs after a failure, because a failed attempt may have detached scaling groups.
     scaling::balancing::follow(call, None).await?;
     let balancer = Balancer::new(result?).ok_or_else(|| arn::BALANCER.absent(id))?;
     let is_stale = |key: &&String| match key.strip_prefix(LISTENER_PREFIX) {
@@ -286,11 +294,11 @@ async fn requested_subnets(call: &Call<'_>) -> Result<Vec<v1::Subnet>> {
             .map_err(|fault| Fault::new("SubnetNotFound", fault.message))
     };
     let subnets = ids.into_iter().map(find).collect::<Result<Vec<_>>>()?;
-    match subnets
+    let is_one_network = subnets
         .iter()
         .zip(subnets.iter().skip(1))
-        .all(|(one, next)| one.network_id == next.network_id)
-    {
+        .all(|(one, next)| one.network_id == next.network_id);
+    match is_one_network {
         true => Ok(subnets),
         false => Err(Fault::new(
             "InvalidSubnet",

@@ -27,6 +27,7 @@ pub struct Listener {
 }
 
 impl Listener {
+    /// Returns the target group of the rule, and then that of the default action.
     pub fn named_target_groups(&self) -> impl Iterator<Item = &String> {
         self.rule
             .iter()
@@ -34,7 +35,8 @@ impl Listener {
             .chain(self.default.target_group())
     }
 
-    /// A rule covers all paths, so it takes every connection from the default action.
+    /// Returns the target group that gets the connections. A rule covers all paths, so it overrides the
+    /// default action.
     pub fn target_group(&self) -> Option<&String> {
         self.named_target_groups().next()
     }
@@ -108,7 +110,7 @@ impl<'a> Located<'a> {
         format!("{}/{}", self.balancer.path(), self.id)
     }
 
-    /// Edits this listener as it is then, and returns the changed load balancer.
+    /// Applies `edit` to the newest version of this listener, and returns the changed load balancer.
     pub async fn change(
         &self,
         call: &Call<'_>,
@@ -152,13 +154,12 @@ fn check(balancer: &Balancer, id: &str) -> Result<()> {
             "A network load balancer only forwards, and has no rules",
         ));
     }
-    if balancer
+    let listeners_on_port = balancer
         .listeners
         .values()
         .filter(|other| other.port == listener.port)
-        .count()
-        > 1
-    {
+        .count();
+    if listeners_on_port > 1 {
         return Err(Fault::new(
             "DuplicateListener",
             format!("The load balancer has a listener on port {}", listener.port),

@@ -12,9 +12,10 @@ use crate::xml::{Xml, members};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ListenerAction {
-    /// It has the id of the target group.
+    /// Forwards to the target group with this id.
     Forward(String),
-    /// It is accepted only as a default action, which a rule for all paths then overrides.
+    /// A fixed response, which is never sent. It is accepted only as a default action, which a rule for
+    /// all paths then overrides.
     Respond {
         status: u16,
         content_type: Option<String>,

@@ -27,6 +27,7 @@ pub struct Rule {
     pub target_group: String,
 }
 
+/// Returns the fault for a rule that Nube cannot honor.
 fn only_all_paths() -> Fault {
     Fault::unsupported(
         "Nube does not route by a request's path, host or headers. A listener can have one rule, \
@@ -82,7 +83,7 @@ fn by_arn<'a>(balancers: &'a [Balancer], text: &str) -> Result<(Located<'a>, boo
     ))
 }
 
-/// Returns the listener of a rule that can be changed.
+/// Returns the listener of the rule with this ARN. It refuses a default rule, which cannot be changed.
 pub fn own_by_arn<'a>(balancers: &'a [Balancer], text: &str) -> Result<Located<'a>> {
     match by_arn(balancers, text)? {
         (located, false) => Ok(located),

@@ -79,6 +79,7 @@ impl Owner {
 
 /// Returns whether a label is the tag of a listener or a rule that no longer exists.
 pub fn is_orphaned(balancer: &Balancer, key: &str) -> bool {
+    // The outer `None` means that the key lacks the prefix, and the inner that the listener is gone.
     let listener = |prefix| {
         Some(
             balancer

@@ -11,6 +11,7 @@ use crate::fault::{Fault, Result};
 use crate::id::INSTANCE;
 use crate::xml::{Xml, members};
 
+/// Returns the instances that are registered with the target group, except deleted ones.
 pub async fn registered(call: &Call<'_>, group: &TargetGroup) -> Result<Vec<v1::Instance>> {
     let labels = Labels::from([registration(group.id())]);
     let mut instances = call

@@ -15,7 +15,7 @@ use crate::xml::{Xml, members};
 
 const NETWORK: &str = "aws:vpc";
 const TRAFFIC_PORT: &str = "traffic-port";
-/// The numbers of a health check, each with AWS's range.
+/// The numeric parameters of a health check, each with AWS's minimum and maximum.
 const NUMBERS: [(&str, u32, u32); 4] = [
     ("HealthCheckIntervalSeconds", 5, 300),
     ("HealthCheckTimeoutSeconds", 2, 120),
@@ -23,6 +23,7 @@ const NUMBERS: [(&str, u32, u32); 4] = [
     ("UnhealthyThresholdCount", 2, 10),
 ];
 
+/// A target group, as the record that `stored` keeps for it.
 #[derive(Clone)]
 pub struct TargetGroup(pub LaunchTemplate);
 
@@ -80,7 +81,8 @@ impl TargetGroup {
         }
     }
 
-    /// A label that a tenant has spoiled gives 0, which the API takes as its default or refuses.
+    /// Returns a numeric setting. A label that is not a number gives 0, which the API takes as its
+    /// default or refuses.
     pub fn number(&self, parameter: &str) -> u32 {
         self.setting(parameter).parse().unwrap_or_default()
     }
@@ -147,6 +149,7 @@ pub fn by_arn<'a>(groups: &'a [TargetGroup], text: &str) -> Result<&'a TargetGro
         .ok_or_else(|| arn::TARGET_GROUP.absent(text))
 }
 
+/// Returns the target group that `TargetGroupArn` names.
 pub async fn requested(call: &Call<'_>) -> Result<TargetGroup> {
     by_arn(&all(call).await?, call.params.required("TargetGroupArn")?).cloned()
 }
@@ -157,8 +160,8 @@ fn check_port(call: &Call<'_>, parameter: &str) -> Result<()> {
         .map(drop)
 }
 
-/// Reads the settings of a health check. It checks all that the API would, which sees them only
-/// when a listener gets the group.
+/// Reads the settings of a health check as labels. It validates them here, because the API sees them
+/// only when a listener gets the group.
 fn read_health_check(call: &Call<'_>) -> Result<Labels> {
     let params = &call.params;
     params.allow_only(&[
@@ -267,7 +270,7 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     )
 }
 
-/// Sets labels of a target group, and passes the change on to its users.
+/// Sets labels of a target group, and passes the change on to its load balancer and scaling groups.
 pub async fn change(
     call: &Call<'_>,
     mut group: TargetGroup,

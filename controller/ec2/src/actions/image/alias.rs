@@ -18,7 +18,7 @@ const GIVEN: &str = "aws:image-alias";
 
 pub struct Alias {
     pub id: String,
-    /// `None` for an id of AWS, which shows the name of its image.
+    /// This is `None` for an id of AWS, which is shown under the name of its image.
     pub name: Option<String>,
     /// The API's reference to the image.
     target: String,
@@ -71,7 +71,8 @@ fn filter_values<'a>(call: &Call<'a>, names: &[&str]) -> Vec<&'a str> {
     named.flat_map(|filter| filter.list("Value")).collect()
 }
 
-/// Returns the longest pattern that covers a requested name, under a name that the request matches.
+/// Returns the alias with the longest pattern that covers a requested name. The result is renamed, so
+/// that the request's filter matches it.
 fn covering(patterns: &[Alias], requested: &str) -> Option<Alias> {
     let covering = patterns.iter().filter(|alias| {
         alias
@@ -111,7 +112,7 @@ fn candidates(call: &Call<'_>, settings: &v1::AwsSettings, real_names: &[String]
     let named = all(settings).filter(|alias| alias.name.is_some());
     let (patterns, mut found): (Vec<_>, Vec<_>) =
         named.partition(|alias| alias.pattern().is_some());
-    // A pattern answers only what no name does, so that a lookup finds one image.
+    // A pattern is used only if no name matches, so that a lookup finds one image.
     for requested in requested_names {
         let mut names = found
             .iter()
@@ -146,7 +147,7 @@ pub async fn lookup(
     Ok(found)
 }
 
-/// Returns `None` if the image is gone, or is not offered to the caller's project.
+/// Returns the alias's image, or `None` if that is gone or is not offered to the caller's project.
 async fn target(call: &Call<'_>, alias: &Alias) -> Result<Option<v1::Image>> {
     match parameter::newest(call, alias.target.clone()).await {
         Err(fault) if fault.is("NOT_FOUND") => Ok(None),
@@ -196,7 +197,7 @@ pub fn given_id(instance: &v1::Instance) -> String {
     }
 }
 
-/// Says what an alias really is, so that no user takes it for the system of its name.
+/// Returns the description of an alias. It names the real image, so that no user takes it for AWS's.
 pub fn description(image: &v1::Image) -> String {
     format!(
         "Not the image of AWS: an alias of this cloud's image {} {} ({}), whose user is {}",

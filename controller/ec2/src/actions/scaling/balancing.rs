@@ -12,7 +12,7 @@ use crate::fault::{Fault, Result};
 use crate::tags;
 use crate::xml::{Xml, members};
 
-/// The label with the ids of its target groups.
+/// The label with the ids of a group's target groups.
 const TARGET_GROUPS: &str = "aws:target-groups";
 /// More ids would not fit the label.
 const TARGET_GROUPS_MAX: usize = 10;
@@ -36,6 +36,7 @@ pub fn health_check_type(group: &ScalingGroup) -> String {
     tags::attribute(&group.labels, HEALTH_CHECK, "EC2")
 }
 
+/// Returns the labels that register a member with the group's target groups.
 pub fn member_labels(group: &ScalingGroup) -> Labels {
     target_group_ids(group)
         .iter()
@@ -108,8 +109,8 @@ pub async fn read_target_groups(call: &Call<'_>) -> Result<Labels> {
     }
 }
 
-/// Gives each group the load balancer and the drain time that its target groups mean now. It takes
-/// the load balancer `leaving` from all.
+/// Updates the load balancer and the drain time of each scaling group from its target groups. The
+/// load balancer with the id `leaving` is detached from all groups.
 ///
 /// Groups and listeners are created at the same time. Both call this after their own change, so the
 /// later one finds the other.
@@ -177,8 +178,8 @@ pub async fn change(call: &Call<'_>) -> Result<Xml> {
     );
     let labels = label(ids)?;
     group.labels.extend(labels.clone());
-    // The template comes first, so that no member is launched with the old one after the list below.
-    // A load balancer would add its labels to it again.
+    // The template changes before the members are listed, so that no member misses the change. A detach
+    // also drops the load balancer, which would otherwise add its labels to the template again.
     let load_balancer = (!is_attached).then(String::new);
     call.change(v1::UpdateScalingGroupRequest {
         labels,
@@ -205,7 +206,7 @@ pub async fn change(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let group = requested(call).await?;
-    // A group has one target group at most, which fits any page.
+    // A group has so few target groups that the response is never split into pages.
     call.params.number::<u32>("MaxRecords")?;
     let show = |arn| xml! { LoadBalancerTargetGroupARN: arn, State: "Added" };
     let arns = arns(call, &group, &target_group::all(call).await?);

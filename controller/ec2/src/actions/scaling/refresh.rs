@@ -8,6 +8,7 @@ use crate::fault::Result;
 use crate::tags;
 use crate::xml::{Xml, members, non_empty};
 
+/// The label with the id of a group's last refresh.
 const LAST_ID: &str = "aws:refresh";
 
 /// The values of AWS's options that describe every refresh here.

@@ -71,8 +71,8 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         .fold(page, Page::card))
 }
 
-/// Returns the graphs of CPU and network for the first tab. That tab must not wait for the host, so it
-/// has none if they take long or fail. The tab with all graphs shows the cause.
+/// Returns the graphs of CPU and network for the Overview tab. That tab must not wait for the host, so
+/// a slow or failed call returns no graphs. The Graphs tab shows the cause.
 pub async fn main_graphs(visit: &Visit, instance: &Instance) -> Vec<Card> {
     if !instance.node_reachable {
         return Vec::new();

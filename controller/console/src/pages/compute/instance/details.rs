@@ -22,8 +22,9 @@ use crate::view::{Button, Card, Page, Part, Table, Tone, Value};
 use crate::view::{Tile, system_mark};
 use crate::visit::Visit;
 
-/// The average month, as in the prices of types.
+/// The length of an average month, as in the prices of types.
 const HOURS_PER_MONTH: i64 = 730;
+const SSH_PORT: u32 = 22;
 
 pub async fn show(visit: Visit) -> Result<Page> {
     let request = GetInstanceRequest {
@@ -50,7 +51,7 @@ pub async fn show(visit: Visit) -> Result<Page> {
     } else if instance.has_user_data || instance.state() == InstanceState::Running {
         page = page.every(10);
     }
-    // Other cards and tabs take their facts out of the details, and the rest remains.
+    // These facts appear on other cards and tabs, so they are taken out of the Details card.
     let mut details = instance.details();
     details.take(&network::FACTS);
     details.take(&["price"]);
@@ -168,7 +169,7 @@ async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Ca
 fn ssh_line(instance: &Instance) -> Option<Part> {
     let login = |address: &str| shell_word(&format!("{}@{address}", instance.user));
     let mut exposed = instance.exposed_ports.iter();
-    let line = match exposed.find(|port| port.port == 22 && port.protocol == "tcp") {
+    let line = match exposed.find(|port| port.port == SSH_PORT && port.protocol == "tcp") {
         Some(port) => format!(
             "ssh -p {} {}",
             port.public_port,

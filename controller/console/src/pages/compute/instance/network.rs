@@ -23,7 +23,7 @@ use crate::view::for_browser;
 use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone, Value};
 use crate::visit::Visit;
 
-/// The details that this tab shows, and the first one does not.
+/// The facts that the Network tab shows, and the Overview tab leaves out.
 pub const FACTS: [&str; 10] = [
     "address",
     "network",
@@ -36,9 +36,9 @@ pub const FACTS: [&str; 10] = [
     "internet",
     "mac",
 ];
-/// Each checked port costs a call.
+/// The card lists no more ports than this, because the state of each costs a call to the API.
 const CHECKED_PORTS_MAX: usize = 16;
-/// Below this, only the ports of HTTP and HTTPS get a link. Above it, web applications are common.
+/// Below this port, only HTTP and HTTPS get a link. From here on, web applications are common.
 const APPLICATION_PORT_MIN: u32 = 1024;
 /// The ports of remote desktops and databases, which a browser cannot use.
 const NO_WEB_PORTS: [u32; 6] = [3306, 3389, 5432, 5900, 6379, 27017];
@@ -50,6 +50,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the link for a browser, if the port probably serves a website.
 fn url(way_in: &ExposedPort) -> Option<String> {
     let scheme = match way_in.port {
         _ if way_in.protocol != "tcp" => return None,
@@ -82,8 +83,8 @@ struct WayIn {
     address: Value,
     protocol: String,
     port: u32,
-    question: ExplainPathRequest,
-    /// What to show in place of `open`.
+    path_request: ExplainPathRequest,
+    /// The state of a published name that does not work yet, which replaces the badge `open`.
     trouble: Option<Value>,
 }
 
@@ -100,7 +101,7 @@ impl From<&ExposedPort> for WayIn {
             address,
             protocol: exposed.protocol.clone(),
             port: exposed.port,
-            question: path_from_internet(exposed),
+            path_request: path_from_internet(exposed),
             trouble: None,
         }
     }
@@ -113,13 +114,13 @@ impl From<&PublishedName> for WayIn {
             address: published_name::link(published),
             protocol: "tcp".to_owned(),
             port: published.port,
-            question: names::path_from_internet(published),
+            path_request: names::path_from_internet(published),
             trouble: (state.tone != Some(Tone::Good)).then(|| Value::from_view(state)),
         }
     }
 }
 
-/// Returns whether a rule lets some addresses reach the port.
+/// Returns whether the rule opens the port to addresses, as opposed to another security group.
 fn admits_some(rule: &SecurityRule, way_in: &WayIn) -> bool {
     let is_for_addresses = rule.direction() == TrafficDirection::Ingress && rule.group.is_empty();
     is_for_addresses
@@ -135,7 +136,7 @@ async fn way_in_row(
 ) -> Result<Vec<Value>> {
     let explained = visit
         .client
-        .call("explain path", way_in.question.clone())
+        .call("explain path", way_in.path_request.clone())
         .await?;
     let port = format!("{}/{}", way_in.port, way_in.protocol);
     let mut buttons = Vec::new();
@@ -241,7 +242,7 @@ async fn show(visit: Visit) -> Result<Page> {
 
 async fn open_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
-    // The submission reports a list that is not valid.
+    // An invalid list is ignored here, because the submission reports it.
     let ports = public_ports::parse(&visit.get("ports")).unwrap_or_default();
     let group = if ports.is_empty() {
         "GROUP".to_owned()
@@ -265,9 +266,9 @@ pub async fn open_if_checked(visit: &Visit, instance: &str, port: &str) {
     if !visit.is_checked("open") {
         return;
     }
-    // The only warning is that the firewall blocks the port.
+    // The only warning so far is that the firewall blocks the port, which is about to change.
     visit.warnings.take();
-    // After an error, the server's page shows the port as blocked.
+    // The port or name exists by now, so a failure is only a warning.
     if let Err(error) = open_ports(visit, instance, port).await {
         visit
             .warnings

@@ -190,7 +190,7 @@ async fn submit(visit: Visit, action: Action) -> Result<Done> {
     let mut failures = 0;
     for (id, name) in &selected {
         let result = match apply(&visit, action.change, &labels, id.clone()).await {
-            // The form returns with its request id, so the instances so far are not changed twice.
+            // The form is shown again with the same request id, so a retry changes no instance twice.
             Err(error) if error.is_unauthenticated() || error.exit() == Exit::Unavailable => {
                 return Err(error);
             }

@@ -28,7 +28,8 @@ pub fn cards(created: &CreateAccessKeyResponse, key_id: &str, project: &str) -> 
     [cloudctl].into_iter().chain(aws).chain([api]).collect()
 }
 
-/// The context is named after the key, so that it replaces no other login to the project.
+/// Returns the script that logs `cloudctl` in. The context is named after the key, so that it replaces
+/// no other login to the project.
 fn cloudctl_script(created: &CreateAccessKeyResponse, key_id: &str, project: &str) -> String {
     format!(
         "cloudctl login --name {context} - <<'END'

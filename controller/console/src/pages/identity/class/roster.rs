@@ -18,7 +18,7 @@ use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form, Part, Problem, Tone, for_browser};
 use crate::visit::Visit;
 
-/// This is outside `/classes`, where any word may be the name of a class.
+/// This path is outside `/classes`, because any word there may be the name of a class.
 pub const CREATE: &str = "/new-class";
 
 pub fn routes() -> Vec<Route> {
@@ -46,7 +46,7 @@ async fn update_form(visit: Visit) -> Result<Form> {
     let mut form = Form::new(format!("Update the roster of {class}"), "Update the class", command)
         .summary("Give the whole roster: people who are missing are removed. The template and the limits apply only to new people.")
         .parent(&class, path(&class, ""));
-    let model = typical(&students(&visit).await?);
+    let model = typical_student(&students(&visit).await?);
     for field in fields(&visit).await? {
         form = form.field(match field.name {
             "image" => field
@@ -60,7 +60,7 @@ async fn update_form(visit: Visit) -> Result<Form> {
 }
 
 /// Returns a student with the most common settings, so that newcomers inherit nobody's exception.
-fn typical(students: &[Child]) -> Child {
+fn typical_student(students: &[Child]) -> Child {
     let count_alike = |student: &&Child| {
         let is_alike =
             |other: &&Child| other.limits == student.limits && other.quota == student.quota;
@@ -102,6 +102,7 @@ fn class_name(visit: &Visit) -> String {
     }
 }
 
+/// Returns the roster's bytes, from either the attached file or the pasted text.
 fn roster(visit: &Visit) -> Result<Vec<u8>> {
     let invalid = |text| Error::invalid("roster", text);
     match (visit.values.get("roster_file"), visit.values.get("roster")) {
@@ -136,7 +137,7 @@ async fn plan(visit: &Visit) -> Result<(ClassSpec, ClassPlan)> {
 /// Returns the boxes that the teacher must check. Each value is a hash of what the box confirms, so
 /// that a check does not carry over to another plan.
 fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
-    // The cost drifts with the clock, so the hash covers the fields that it follows from.
+    // The cost drifts with the clock, so the hash covers the form's fields and not the cost itself.
     let mut inputs = blake3::Hasher::new();
     for (name, value) in visit.values.pairs() {
         if !name.starts_with('_') && name != "confirmed" {
@@ -194,7 +195,7 @@ async fn with_plan(visit: &Visit, form: Form) -> Form {
     change_notes(&plan.changes).fold(form, Form::preview)
 }
 
-/// Returns one note for all people to whom the same happens. Deletions come first.
+/// Returns one note for each kind of change, with the people whom it affects. Deletions come first.
 fn change_notes(changes: &[ClassChange]) -> impl Iterator<Item = Part> {
     let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for change in changes {

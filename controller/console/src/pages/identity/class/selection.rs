@@ -241,7 +241,7 @@ async fn apply(
             visit.client.call("change servers", request).await.map(drop)
         }
         Change::Limits => {
-            // An end such as `30d` is another time in a retry, which therefore needs another id.
+            // A relative end such as `30d` gives a later time in a retry, which then needs a new id.
             let step = format!("{} {:?}", child.project_id, update.limits);
             let request = UpdateChildRequest {
                 request_id: visit.request_id_of(&step),
@@ -274,7 +274,7 @@ async fn submit(visit: Visit, action: Action) -> Result<Done> {
     let mut results = Vec::new();
     for child in &selection.children {
         match apply(&visit, action.change, &update, child).await {
-            // The form returns with its request id, so the servers so far are not reset twice.
+            // The form is shown again with the same request id, so a retry resets no server twice.
             Err(error) if error.is_unauthenticated() || error.exit() == Exit::Unavailable => {
                 return Err(error);
             }
@@ -291,7 +291,7 @@ async fn submit(visit: Visit, action: Action) -> Result<Done> {
     Ok(Done::show(page.card(results_card(results))))
 }
 
-/// Returns a row for each child, with the failures first.
+/// Returns the card with a row for each child, with the failures first.
 fn results_card(mut results: Vec<(&Child, Result<()>)>) -> Card {
     results.sort_by_key(|(_, result)| result.is_ok());
     let summary = match results.iter().filter(|(_, result)| result.is_err()).count() {

@@ -27,6 +27,7 @@ const QUOTA_FIELDS: [(&str, &str, &str); 10] = [
     ("names", "Most web addresses", "--names"),
 ];
 
+/// What the form is for, which decides the required fields and the meaning of an empty one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A class must have a spending limit and an end.
@@ -126,6 +127,7 @@ pub fn copy_from(child: &Child, field: Field) -> Field {
     }
 }
 
+/// Parses the limits of the submitted form. An empty field stays unset.
 pub fn limits(visit: &Visit) -> Result<ChildLimits> {
     let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
     let given = |name| Some(visit.get(name)).filter(|text| !text.is_empty());
@@ -154,6 +156,7 @@ pub fn limits(visit: &Visit) -> Result<ChildLimits> {
     })
 }
 
+/// Parses the quota of the submitted form. An empty field stays unset.
 pub fn quota(visit: &Visit) -> Result<ChildQuota> {
     Ok(ChildQuota {
         instances: visit.parse("instances", parse_count)?,

@@ -18,7 +18,8 @@ use crate::visit::Visit;
 /// Marks the groups that this module has made.
 const DESCRIPTION: &str = "Opens ports to the internet";
 const EVERYWHERE: [&str; 2] = ["0.0.0.0/0", "::/0"];
-/// With a suffix of one digit, the longest name still fits.
+/// The most names that are tried for one set of ports. With a suffix of one digit, the longest name
+/// still fits the limit for names.
 const NAMES_MAX: u8 = 9;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +56,7 @@ pub fn parse(text: &str) -> Result<Vec<Port>, String> {
     }
 }
 
+/// Returns the name of the group for these sorted ports, such as `open-u53-80` for 53/udp and 80/tcp.
 pub fn group_name(ports: &[Port]) -> String {
     let word = |port: &Port| match port.protocol {
         "udp" => format!("-u{}", port.number),
@@ -78,7 +80,7 @@ fn rules(ports: &[Port]) -> Vec<SecurityRule> {
         .collect()
 }
 
-/// Returns the port of a rule that lets everybody in on a single one.
+/// Returns the rule's port, if the rule opens exactly one port to everybody.
 pub fn opened_by(rule: &SecurityRule) -> Option<Port> {
     let protocol = ["tcp", "udp"]
         .into_iter()
@@ -107,7 +109,7 @@ fn unchanged_ports(group: &SecurityGroup) -> Option<Vec<Port>> {
     (group.description == DESCRIPTION && is_whole && name == group_name(&ports)).then_some(ports)
 }
 
-/// Returns whether the group was created here, and has not got its rules yet.
+/// Returns whether this module has created the group, and has not given it its rules yet.
 fn is_unfinished(group: &SecurityGroup) -> bool {
     let is_outbound = |rule: &SecurityRule| rule.direction() == TrafficDirection::Egress;
     group.description == DESCRIPTION && group.instances == 0 && group.rules.iter().all(is_outbound)
@@ -178,8 +180,8 @@ pub async fn discard_group(visit: &Visit, name: String) {
     }
 }
 
-/// Opens more ports of a server. It can have only five groups, so one for all of its ports replaces
-/// the earlier one.
+/// Opens more ports of a server. A server can have only five groups, so one group for all of its open
+/// ports replaces the earlier ones.
 pub async fn open(visit: &Visit, instance: &Instance, ports: &[Port]) -> Result<()> {
     let mut ports = BTreeSet::from_iter(ports.iter().copied());
     let mut kept = Vec::new();

@@ -65,7 +65,8 @@ pub async fn list(visit: Visit) -> Result<Page> {
         .every(30))
 }
 
-/// The form starts with a disk's schedule, so that a change of one value expires no other backups.
+/// Returns the values with which the form starts: the disk's schedule, or else the default one.
+/// Starting from the schedule keeps a change of one value from resetting the others.
 async fn current_or_default(visit: &Visit, source_id: &str) -> Result<BackupSchedule> {
     let list = visit
         .client
