@@ -116,6 +116,8 @@ async fn back_up(context: &Context, plan: &Plan, term: u64) -> anyhow::Result<()
     copy_missing(context, &target, early_files).await?;
     let state = context.read().await?;
     let files = intact_files(&state);
+    // The list also names damaged files, because the target may hold their last good copy.
+    let listed_files = upload::stored(&state);
     let time_ms = state.time.0;
     let encoded = encode(context, State::clone(&state), term).await?;
     drop(state);
@@ -131,7 +133,7 @@ async fn back_up(context: &Context, plan: &Plan, term: u64) -> anyhow::Result<()
     target::copy(&target.files, &state_file, parts).await?;
     let list = List {
         state: hex::encode(state_file.sha256),
-        files: files.iter().map(|file| hex::encode(file.sha256)).collect(),
+        files: Vec::from_iter(listed_files.iter().map(|file| hex::encode(file.sha256))),
     };
     target.complete(time_ms, &list).await?;
     target.expire(plan.keep as usize).await

@@ -71,6 +71,11 @@ fn a_bad_copy_is_repaired_and_a_lost_file_is_marked() -> Result<()> {
     let lost = StoredFile::import(&cloud, "lost")?;
     ensure!(!is_damaged(&cloud, "lost")?, "it is damaged already");
 
+    let target = cloud.scratch().join("backups");
+    fs::create_dir(&target)?;
+    let back_up = format!("cluster backup-schedule set {} --keep 1", target.display());
+    ctl(&cloud, &back_up)?;
+
     // The leader repairs its own copy, and asks the others to repair theirs.
     let leader_index = usize::try_from(cloud.leader()?)? - 1;
     on_leader.alter(leader_index)?;
@@ -91,6 +96,15 @@ fn a_bad_copy_is_repaired_and_a_lost_file_is_marked() -> Result<()> {
     for repaired in ["first", "second"] {
         ensure!(!is_damaged(&cloud, repaired)?, "{repaired} is marked");
     }
+
+    // The next backup expires the first one, and must keep the only good copy.
+    ctl(&cloud, &back_up)?;
+    let digest = lost.copies[0].file_name().context("a digest")?;
+    let backups = fs::read_dir(&target)?
+        .next()
+        .context("a directory")??
+        .path();
+    ensure!(fs::read(backups.join("sha256").join(digest))? == lost.intact);
 
     // The warning advises this import, so it must end the warning.
     let disc = cloud.scratch().join("lost.iso");
