@@ -211,9 +211,12 @@ fn failure(error: &anyhow::Error, claim: &NameClaim, asked_seconds: u32) -> Chec
     };
     let kind = problem.r#type.as_deref().unwrap_or_default();
     // A tenant can use up the limits of a domain of their own, which must not stop other orders.
-    let limits_all =
-        kind.ends_with(":rateLimited") && !claim.is_custom && !cause.contains(&claim.name);
-    if kind.ends_with(":accountDoesNotExist") || cause.contains("deactivated") {
+    let is_about_name = cause.contains(&claim.name);
+    let limits_all = kind.ends_with(":rateLimited") && !claim.is_custom && !is_about_name;
+    // A failed validation has the same kind, and its text can quote a tenant's name or server.
+    let is_deactivated =
+        kind.ends_with(":unauthorized") && cause.contains("deactivated") && !is_about_name;
+    if kind.ends_with(":accountDoesNotExist") || is_deactivated {
         CheckResult::AccountLost
     } else if limits_all || problem.status.is_some_and(|status| status >= 500) {
         CheckResult::AuthorityUnavailable(cause, asked_seconds)
@@ -277,9 +280,26 @@ mod test {
         }
     }
 
-    fn rate_limit(detail: &str) -> anyhow::Result<anyhow::Error> {
-        let problem = serde_json::json!({"type": "urn:ietf:params:acme:error:rateLimited", "detail": detail, "status": 429});
+    fn refusal(kind: &str, status: u16, detail: &str) -> anyhow::Result<anyhow::Error> {
+        let kind = format!("urn:ietf:params:acme:error:{kind}");
+        let problem = serde_json::json!({"type": kind, "detail": detail, "status": status});
         Ok(instant_acme::Error::Api(serde_json::from_value(problem)?).into())
+    }
+
+    fn rate_limit(detail: &str) -> anyhow::Result<anyhow::Error> {
+        refusal("rateLimited", 429, detail)
+    }
+
+    #[test]
+    fn a_tenants_name_cannot_make_the_account_look_deactivated() -> anyhow::Result<()> {
+        let claim = claim("www.deactivated.example", true);
+        let is_lost = |error| matches!(failure(&error, &claim, 0), CheckResult::AccountLost);
+        let of_account = "Account is not valid, has status \"deactivated\"";
+        assert!(is_lost(refusal("unauthorized", 403, of_account)?));
+        let of_name = "Invalid response from http://www.deactivated.example/";
+        assert!(!is_lost(refusal("unauthorized", 403, of_name)?));
+        assert!(!is_lost(rate_limit("too many for deactivated.example")?));
+        Ok(())
     }
 
     #[test]
