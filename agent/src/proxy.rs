@@ -160,8 +160,15 @@ async fn ended(running: Option<&Running>) {
 impl Task {
     /// Makes the proxy serve the current sites with the current settings.
     async fn serve(&mut self) -> io::Result<()> {
+        // A full disk must not hold back the changes of sites, which may revoke access.
+        let stored = self.store_settings();
+        self.serve_with_stored_settings().await.and(stored)
+    }
+
+    async fn serve_with_stored_settings(&mut self) -> io::Result<()> {
         let sites = self.parts.sites.borrow_and_update().clone();
-        let Some(settings) = self.current_settings()? else {
+        let Some(settings) = Settings::check(&self.stored).map_err(io::Error::other)? else {
+            // This host is not the edge.
             return self.shut_down().await;
         };
         // Until the networks are known, the process of an earlier agent goes on as it is.
@@ -185,8 +192,8 @@ impl Task {
         }
     }
 
-    /// Stores the leader's newest settings. Returns `None` if this host is not the edge.
-    fn current_settings(&mut self) -> io::Result<Option<Settings>> {
+    /// Stores the leader's newest settings.
+    fn store_settings(&mut self) -> io::Result<()> {
         let sent = self.parts.settings.borrow_and_update().clone();
         if let Some(sent) = sent.filter(|sent| *sent != self.stored) {
             create_private(&self.parts.directory)?;
@@ -198,7 +205,7 @@ impl Task {
             )?;
             self.stored = sent;
         }
-        Settings::check(&self.stored).map_err(io::Error::other)
+        Ok(())
     }
 
     async fn shut_down(&mut self) -> io::Result<()> {
@@ -234,7 +241,7 @@ impl Task {
         admin
             .run_silent(&maps::changes(&running.sites, &sites))
             .await?;
-        revoke::cut_connections(&admin, &running.sites, &sites).await?;
+        revoke::cut_connections(&admin, &running.process, &running.sites, &sites).await?;
         self.certificates
             .follow(&admin, &running.sites, &sites)
             .await?;

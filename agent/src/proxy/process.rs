@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -30,7 +30,11 @@ const CONNECTIONS_MAX: u64 = 20_000;
 const DESCRIPTORS_PER_CONNECTION: u64 = 3;
 const BACKLOG: i32 = 4_096;
 
-pub struct Process(Watched);
+pub struct Process {
+    current: Watched,
+    /// The earlier processes, each with its pid. They finish their connections, and take no commands.
+    retired: Vec<(u32, Watched)>,
+}
 
 /// The listening sockets. While the agent holds them, clients wait for a process that is restarted.
 #[derive(Default)]
@@ -85,16 +89,22 @@ fn retire(processes: &[(u32, Watched)]) -> io::Result<()> {
     })
 }
 
-/// Returns copies of a process's listening TCP sockets. One that cannot be copied is bound again.
-fn copy_listeners(pid: u32, process: &Watched) -> impl Iterator<Item = (SocketAddr, OwnedFd)> {
+/// Returns copies of a process's descriptors. It leaves out those that are closed meanwhile.
+fn copy_sockets(pid: u32, process: &Watched) -> impl Iterator<Item = Socket> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
         .flatten()
         .flatten();
     entries.filter_map(|entry| {
         let number = entry.file_name().to_str()?.parse().ok()?;
-        let socket =
-            Socket::from(pidfd_getfd(process.as_fd(), number, PidfdGetfdFlags::empty()).ok()?);
+        let copy = pidfd_getfd(process.as_fd(), number, PidfdGetfdFlags::empty());
+        copy.ok().map(Socket::from)
+    })
+}
+
+/// Returns copies of a process's listening TCP sockets. One that cannot be copied is bound again.
+fn copy_listeners(pid: u32, process: &Watched) -> impl Iterator<Item = (SocketAddr, OwnedFd)> {
+    copy_sockets(pid, process).filter_map(|socket| {
         let address = socket.local_addr().ok()?.as_socket()?;
         rustix::net::sockopt::socket_acceptconn(&socket)
             .ok()?
@@ -221,7 +231,10 @@ impl Process {
         ) {
             (Some(process), Ok(())) => {
                 retire(&earlier)?;
-                Ok(Self(process))
+                Ok(Self {
+                    current: process,
+                    retired: earlier,
+                })
             }
             (process, _) => {
                 process.as_ref().map_or(Ok(()), Watched::kill)?;
@@ -233,9 +246,27 @@ impl Process {
         }
     }
 
+    /// Ends the connections that the retired processes have to the chosen targets, for all clients.
+    pub fn cut_retired(&self, is_chosen: impl Fn(&SocketAddrV4) -> bool) -> io::Result<()> {
+        for (pid, process) in &self.retired {
+            for socket in copy_sockets(*pid, process) {
+                // Files and listening sockets have no peer.
+                let peer = socket.peer_addr().ok();
+                let target = peer.and_then(|peer| peer.as_socket_ipv4());
+                if target.as_ref().is_some_and(&is_chosen) {
+                    match socket.shutdown(Shutdown::Both) {
+                        Err(error) if error.kind() == io::ErrorKind::NotConnected => {}
+                        result => result?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the process has ended, or can no longer be watched.
     pub async fn ended(&self) {
-        if let Err(error) = self.0.gone().await {
+        if let Err(error) = self.current.gone().await {
             tracing::warn!(%error, "cannot watch the proxy");
         }
     }

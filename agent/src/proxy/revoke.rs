@@ -10,6 +10,7 @@ use tokio::io::AsyncBufReadExt;
 
 use super::admin::{ANSWER_WAIT, Admin};
 use super::maps::changed_sites;
+use super::process::Process;
 use crate::network::published::Sites;
 
 /// The ranges of clients that a target still lets in, by its alias.
@@ -90,11 +91,17 @@ async fn forbidden_streams(admin: &Admin, remaining: &Remaining<'_>) -> io::Resu
 }
 
 /// Ends the streams of the clients that `before` has let in and `after` does not.
-pub async fn cut_connections(admin: &Admin, before: &Sites, after: &Sites) -> io::Result<()> {
+pub async fn cut_connections(
+    admin: &Admin,
+    process: &Process,
+    before: &Sites,
+    after: &Sites,
+) -> io::Result<()> {
     let remaining = narrowed(before, after);
     if remaining.is_empty() {
         return Ok(());
     }
+    process.cut_retired(|target| remaining.contains_key(target))?;
     for stream in tokio::time::timeout(ANSWER_WAIT, forbidden_streams(admin, &remaining)).await?? {
         // The only refusal is for a stream that has ended meanwhile.
         admin.ask(&format!("shutdown session {stream}")).await?;

@@ -1,6 +1,7 @@
 //! Names that are contested or malformed, hostile clients, and failures of the proxy and the authority.
 
 use std::io::Write;
+use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::AT_ONCE;
@@ -106,9 +107,9 @@ fn nobody_gets_anothers_traffic_and_the_firewall_sees_the_client() -> Result<()>
             answers(site, &["--ipv4", &url], "status=200")
         })?;
 
-        let socket = open_socket(site, WEB_NAME)?;
+        let sockets = open_sockets_in_two_proxies(site)?;
         site.ctl("security-group add-rule default --protocol tcp --port 9 --from 0.0.0.0/0")?;
-        socket_echoes(&socket)?;
+        sockets.iter().try_for_each(socket_echoes)?;
         let mut rules = group["rules"].as_array().context("rules")?.iter();
         let rule = rules
             .find(|rule| rule["port_min"] == WEB)
@@ -117,12 +118,32 @@ fn nobody_gets_anothers_traffic_and_the_firewall_sees_the_client() -> Result<()>
             "security-group remove-rule default {}",
             nube_harness::storage::text(rule, "id")?
         ))?;
-        within("the WebSocket is cut", AT_ONCE, || {
-            ensure!(socket_echoes(&socket).is_err(), "it echoes");
+        within("both WebSockets are cut", AT_ONCE, || {
+            let echoes = sockets
+                .each_ref()
+                .map(|socket| socket_echoes(socket).is_ok());
+            ensure!(echoes == [false; 2], "{echoes:?}");
             Ok(())
         })?;
         answers(site, &["--ipv4", &url], "status=403")
     })
+}
+
+/// Opens a WebSocket before and after a restart of the agent, which replaces the proxy's process.
+fn open_sockets_in_two_proxies(site: &Site<'_>) -> Result<[TcpStream; 2]> {
+    let starts = || {
+        let log = std::fs::read_to_string(site.cloud.dir().join("node-1/log"))?;
+        anyhow::Ok(log.matches("the proxy has started").count())
+    };
+    let in_retired = open_socket(site, WEB_NAME)?;
+    let earlier_starts = starts()?;
+    site.cloud.process("node-1")?.kill()?;
+    site.cloud.start()?;
+    eventually("the agent starts a new proxy", PATIENCE, || {
+        ensure!(starts()? > earlier_starts);
+        Ok(())
+    })?;
+    Ok([in_retired, open_socket(site, WEB_NAME)?])
 }
 
 /// Follows the instructions in the refusal of a domain without a proof.
