@@ -186,6 +186,21 @@ class Network(Case):
             "CannotDelete", ec2.delete_security_group, GroupId=default["GroupId"]
         )
 
+    def test_a_refused_address_of_a_prepared_interface_stays(self) -> None:
+        ec2, vpc, (server,) = self.ec2, self.vpc(), self.launch()
+        made = ec2.create_network_interface(SubnetId=self.subnet(vpc))
+        port = {"NetworkInterfaceId": made["NetworkInterface"]["NetworkInterfaceId"]}
+        busy = ec2.allocate_address(Domain="vpc")
+        ec2.associate_address(InstanceId=server, AllocationId=busy["AllocationId"])
+        move = {"AllocationId": busy["AllocationId"], **port}
+        self.refused("Gateway.NotAttached", ec2.associate_address, **move)
+
+        ec2.attach_internet_gateway(InternetGatewayId=self.gateway(), VpcId=vpc)
+        free = ec2.allocate_address(Domain="vpc")
+        ec2.associate_address(AllocationId=free["AllocationId"], **port)
+        self.refused("Resource.AlreadyAssociated", ec2.associate_address, **move)
+        self.has(self.instance(server), PublicIpAddress=busy["PublicIp"])
+
     def test_interfaces_and_addresses(self) -> None:
         ec2, (first, second), group = self.ec2, self.launch(2), self.group("web")
         attached = where({"attachment.instance-id": first})

@@ -13,6 +13,8 @@ use crate::params::{Form, Params};
 
 /// The time limit of one call with its retries. It is long enough to cover an election.
 const CALL_MAX: Duration = Duration::from_secs(15);
+/// No request makes this many mutations.
+const LAST_STEPS: u32 = 1 << 31;
 
 pub struct Call<'a> {
     form: &'a Form,
@@ -143,6 +145,12 @@ impl<'a> Call<'a> {
             true => format!("{DRY_RUN_ID}:{id}"),
             false => id.to_string(),
         })
+    }
+
+    /// Gives the remaining mutations request ids that do not depend on the number of earlier ones,
+    /// which a retry may skip.
+    pub fn begin_last_steps(&self) {
+        self.steps.store(LAST_STEPS, Ordering::Relaxed);
     }
 
     /// Counts a mutation that succeeded, so that the next one gets another request id.

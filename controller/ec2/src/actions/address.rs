@@ -176,15 +176,30 @@ async fn associate_with_prepared(
         "PrivateIpAddress",
         prepared.private_ip().map_or("", String::as_str),
     )])?;
-    let mut address = ADDRESS.find(addresses(call).await?, &id, |address| &address.id)?;
-    let is_elsewhere = association_id(&address).is_some()
-        && address.labels.get(prepared_interface::LABEL) != Some(&prepared.id);
+    let is_here =
+        |address: &v1::Address| address.labels.get(prepared_interface::LABEL) == Some(&prepared.id);
+    let all = addresses(call).await?;
+    if all.iter().any(|other| other.id != id && is_here(other)) {
+        return Err(Fault::new(
+            "Resource.AlreadyAssociated",
+            "The interface has an address already; disassociate that one first",
+        ));
+    }
+    let mut address = ADDRESS.find(all, &id, |address| &address.id)?;
+    let is_elsewhere = association_id(&address).is_some() && !is_here(&address);
     if is_elsewhere && !may_move {
         return Err(Fault::new(
             "Resource.AlreadyAssociated",
             "The address is associated already",
         ));
     }
+    if let Some(instance) = prepared.instance(call).await? {
+        // This moves the address in one step, so a refusal leaves it where it is.
+        address = point_at(call, id, instance.id, true).await?;
+        set_interface(call, &mut address, Some(&prepared.id)).await?;
+        return Ok(address);
+    }
+    prepared.check_gateway(call).await?;
     if is_elsewhere {
         call.change(v1::DisassociateAddressRequest {
             address: id.clone(),

@@ -312,7 +312,14 @@ pub async fn run(call: &Call<'_>) -> Result<Xml> {
         .recode("new_volumes.size_mib", "InvalidBlockDeviceMapping")?
         .instances;
     for instance in &mut instances {
-        prepared_interface::take_address(call, instance).await?;
+        // The instance exists and is billed, so the client must get its id.
+        if let Err(fault) = prepared_interface::take_address(call, instance).await {
+            tracing::warn!(
+                instance = instance.id,
+                "no elastic address: {}",
+                fault.message
+            );
+        }
     }
     let related = Related::load(call, &instances).await?;
     let descriptions = instances

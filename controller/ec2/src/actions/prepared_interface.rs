@@ -5,7 +5,7 @@ use nube_proto::v1::{self, LaunchTemplate};
 use nube_types::Labels;
 use nube_types::net::Ipv4Prefix;
 
-use super::{address, group, instance, interface, reservation, stored, tag};
+use super::{address, group, instance, interface, reservation, stored, tag, vpc};
 use crate::call::Call;
 use crate::fault::{Fault, Result};
 use crate::id::{GROUP, INTERFACE, SUBNET, VPC, digits};
@@ -58,6 +58,20 @@ impl Prepared {
         Ok(instances
             .into_iter()
             .find(|instance| !instance::is_terminated(instance)))
+    }
+
+    /// Refuses an elastic address that the interface's next instance could not take.
+    pub async fn check_gateway(&self, call: &Call<'_>) -> Result<()> {
+        let request = v1::GetSubnetRequest {
+            subnet: tags::attribute(&self.record.labels, SUBNET_ID, ""),
+            ..Default::default()
+        };
+        let network_id = call.read(request).await?.network_id;
+        let text = format!("{} has no internet gateway", VPC.ec2_id(&network_id));
+        match vpc::get(call, network_id).await?.internet_gateway {
+            true => Ok(()),
+            false => Err(Fault::new("Gateway.NotAttached", text)),
+        }
     }
 
     pub async fn set_groups(&self, call: &Call<'_>, groups: &[String]) -> Result<()> {

@@ -219,6 +219,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             .await?
         }
     };
+    call.begin_last_steps();
     tag::Owner::of_listener(&balancer, &id)
         .add(call, given_tags)
         .await?;

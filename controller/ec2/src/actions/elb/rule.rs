@@ -151,6 +151,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
                 .await?
         }
     };
+    call.begin_last_steps();
     tag::Owner::of_rule(&balancer, located.id)
         .add(call, given_tags)
         .await?;

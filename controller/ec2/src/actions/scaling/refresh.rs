@@ -33,7 +33,7 @@ pub async fn start(call: &Call<'_>) -> Result<Xml> {
         scaling_group: group.id,
         replace_members: true,
         policy: Some(v1::ScalingPolicy {
-            warmup_seconds: warmup_seconds.or(Some(0)),
+            warmup_seconds,
             ..Default::default()
         }),
         labels: tags::attributes(&[(LAST_ID, Some(&id))]),
