@@ -11,7 +11,7 @@ use nube_proto::v1::{
 use nube_types::VolumeId;
 
 use crate::action::Done;
-use crate::values::segment;
+use crate::values::{segment, with_query};
 use crate::view::{Card, Choice, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
@@ -43,11 +43,12 @@ pub async fn list(visit: Visit) -> Result<Page> {
     let request = ListBackupSchedulesRequest::default();
     let list = visit.list("list schedules", request).await?;
     let table = Table::with_actions("Schedules", &list.schedules, |schedule| {
-        [visit.button(
-            Role::Member,
-            "Remove",
-            format!("{PATH}/{}/delete", schedule.source_id),
-        )]
+        let id = schedule.source_id.as_str();
+        let change = with_query(&format!("{PATH}/set"), [("source", id)]);
+        [
+            visit.button(Role::Member, "Change", change),
+            visit.button(Role::Member, "Remove", format!("{PATH}/{id}/delete")),
+        ]
     });
     let table = table.paged(&visit, &list.next_page_token).or_empty(
         "No schedules yet",
@@ -65,39 +66,36 @@ pub async fn list(visit: Visit) -> Result<Page> {
         .every(30))
 }
 
-/// Returns the values with which the form starts: the disk's schedule, or else the default one.
-/// Starting from the schedule keeps a change of one value from resetting the others.
-async fn current_or_default(visit: &Visit, source_id: &str) -> Result<BackupSchedule> {
-    let list = visit
-        .client
-        .all("list schedules", ListBackupSchedulesRequest::default())
-        .await?;
-    let current = list
-        .schedules
-        .into_iter()
-        .find(|schedule| schedule.source_id == source_id);
-    Ok(current.unwrap_or(BackupSchedule {
-        every_seconds: DAY_SECONDS,
-        keep: KEEP_DEFAULT,
-        ..Default::default()
-    }))
-}
-
 pub async fn set_form(visit: Visit) -> Result<Form> {
     let request = ListInstancesRequest::default();
     let instances = visit.client.all("list", request).await?.instances;
     let request = ListVolumesRequest::default();
     let volumes = visit.client.all("list volumes", request).await?.volumes;
+    let request = ListBackupSchedulesRequest::default();
+    let schedules = visit.client.all("list schedules", request).await?.schedules;
+    let schedule_of = |id: &str| {
+        let root = volumes
+            .iter()
+            .find(|volume| volume.is_root && volume.instance_id == id);
+        let source_id = root.map_or(id, |volume| &volume.id);
+        schedules
+            .iter()
+            .find(|schedule| schedule.source_id == source_id)
+    };
+    // The fields keep their values when the choice changes, so they must not reach another schedule.
+    let is_offered = |id: &str| id == visit.get("source") || schedule_of(id).is_none();
     let disks = Field::select(
         "source",
         "What to back up",
         instances
             .iter()
+            .filter(|instance| is_offered(&instance.id))
             .map(|instance| Choice::new(&instance.id, &instance.name).detail("with its volumes")),
     )
     .choices(
         volumes
             .iter()
+            .filter(|volume| is_offered(&volume.id))
             .map(|volume| Choice::new(&volume.id, &volume.name).detail("volume")),
     )
     .required()
@@ -105,10 +103,12 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
     let chosen = Some(disks.value())
         .filter(|id| !id.is_empty())
         .unwrap_or("INSTANCE");
-    let root = volumes
-        .iter()
-        .find(|volume| volume.is_root && volume.instance_id == chosen);
-    let current = current_or_default(&visit, root.map_or(chosen, |volume| &volume.id)).await?;
+    // Starting from the schedule keeps a change of one value from resetting the others.
+    let current = schedule_of(chosen).cloned().unwrap_or(BackupSchedule {
+        every_seconds: DAY_SECONDS,
+        keep: KEEP_DEFAULT,
+        ..Default::default()
+    });
     let command = command("backup schedule", chosen)
         .switch("--all-disks", !chosen.starts_with(VolumeId::PREFIX));
     let form = Form::new("Schedule backups", "Save", command)
