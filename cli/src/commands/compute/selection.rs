@@ -9,6 +9,9 @@ use nube_types::{Labels, label};
 
 use crate::complete;
 
+/// The keys and values of one `--label`.
+type Pairs = Vec<(String, String)>;
+
 // A doc comment here would replace the command's help in clap.
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -18,8 +21,8 @@ pub struct Selection {
     pub instances: Vec<String>,
 
     /// Instead of names: all instances that carry this label; repeat for several.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse, conflicts_with = "instances")]
-    pub labels: Vec<Labels>,
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse_pairs, conflicts_with = "instances")]
+    pub labels: Vec<Pairs>,
 }
 
 /// One chosen instance.
@@ -91,10 +94,17 @@ impl Selection {
             };
             return Ok(self.instances.iter().map(named).collect());
         }
-        let labels = self.labels.clone().into_iter().flatten().collect();
+        let pairs = self.labels.concat();
+        let labels = Labels::from_iter(pairs.iter().cloned());
         let mut instances = super::instance::list_all(client, labels, false)
             .await?
             .instances;
+        // The request holds only the last value of a repeated key, and so matches too much.
+        instances.retain(|instance| {
+            pairs
+                .iter()
+                .all(|(key, value)| instance.labels.get(key) == Some(value))
+        });
         if instances.is_empty() {
             let error = Error::new(
                 Exit::NotFound,

@@ -93,6 +93,11 @@ fn is_key(key: &str) -> bool {
 /// Reads `KEY=VALUE`, or several with commas. A comma belongs to the value unless a key
 /// of letters, digits and `-_./` and then `=` follow it; `\,` always does. The error is the rule.
 pub fn parse(text: &str) -> Result<Labels, String> {
+    parse_pairs(text).map(Labels::from_iter)
+}
+
+/// Reads labels as [`parse`] does, and keeps each value of a repeated key.
+pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut pairs: Vec<(&str, String)> = Vec::new();
     for piece in text.split(',') {
         let pair = piece

@@ -23,6 +23,10 @@ fn a_label_selects_instances_and_one_failure_spares_the_others() -> Result<()> {
     ctl(cloud, "label instance --label app=web class=a app-")?;
     assert_eq!(names("list --label class=a")?, "web-1 web-2 web-3");
     refused_for(cloud, "stop --label app=web", 3, "no instance has")?;
+    for two_values in ["class=b --label class=a", "class=b,class=a"] {
+        let line = format!("delete --yes --label {two_values}");
+        refused_for(cloud, &line, 3, "no instance has")?;
+    }
     refused_for(cloud, "stop db --label class=a", 2, "cannot be used with")?;
     refused_for(
         cloud,
