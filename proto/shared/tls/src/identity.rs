@@ -2,6 +2,7 @@
 //! renewed at any time: existing connections keep the old ones, and new ones use the
 //! new. `lifetime` says when that is due.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,6 +70,11 @@ impl Identity {
         let files = &self.files;
         let next = files.key.with_added_extension(NEXT);
         write(&next, key_pem.as_bytes(), SECRET)?;
+        // Under sudo, the key would otherwise pass to root, and its user could no longer read it.
+        std::fs::metadata(&files.key)
+            .and_then(|old| std::os::unix::fs::chown(&next, Some(old.uid()), None))
+            .or_else(unless_forbidden)
+            .map_err(|source| fault("write", &next, source))?;
         write(&files.certificate, certificate_pem.as_bytes(), PUBLIC)?;
         durable::rename(&next, &files.key).map_err(|source| fault("write", &files.key, source))?;
         self.current.store(Arc::new(current));
@@ -174,6 +180,14 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
         .map_err(|source| fault("read", path, source))
 }
 
+/// Accepts that only root can give a file away.
+fn unless_forbidden(error: std::io::Error) -> std::io::Result<()> {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => Ok(()),
+        _ => Err(error),
+    }
+}
+
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     durable::replace(path, bytes, mode).map_err(|source| fault("write", path, source))
 }
@@ -227,6 +241,21 @@ mod test {
         assert_eq!(leaf(&again), leaf(&identity));
         let chain = again.certified();
         assert_eq!(chain.cert.len(), 2, "the CA is in the chain");
+    }
+
+    #[test]
+    #[ignore = "tests/run"]
+    fn a_key_that_root_replaces_keeps_its_owner() {
+        const NOBODY: u32 = 65_534;
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = files(dir.path(), &pair());
+        std::os::unix::fs::chown(&files.key, Some(NOBODY), None).expect("root");
+        let new = pair();
+        let identity = Identity::load(files.clone()).expect("loaded");
+        identity
+            .replace(&new.certificate, &new.key)
+            .expect("replaced");
+        assert_eq!(std::fs::metadata(&files.key).expect("a key").uid(), NOBODY);
     }
 
     #[test]
