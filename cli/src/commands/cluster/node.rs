@@ -3,7 +3,6 @@
 pub mod args;
 
 use nube_client::Client;
-use nube_client::error::Exit;
 use nube_client::error::{Error, Result};
 use nube_proto::rpc;
 use nube_proto::v1::{
@@ -136,7 +135,7 @@ async fn remove(
             ));
         }
         // A cluster before version 3 has no plan to show.
-        Err(error) if error.exit() == Exit::Failed => {}
+        Err(error) if error.is_unimplemented() || error.reason() == "UPGRADE_PENDING" => {}
         Err(error) => return Err(error),
     }
     let loss = format!("host {} and the disks of its instances", node.name);

@@ -184,12 +184,7 @@ impl Roller<'_> {
             if let Some(host) = self.host(machine).await? {
                 turn.boot_id = host.boot_id;
             }
-            turn.has_command_begun = true;
-            self.record.store(&turn)?;
-            self.run_command(name).await?;
-            // After a broken connection, only a new boot ID proves that the command has worked.
-            turn.has_command_ended = !self.args.reboot;
-            self.record.store(&turn)?;
+            self.run_and_record(machine, &mut turn).await?;
         }
         self.await_health(machine, &turn).await?;
         if machine.host.is_some() && (must_empty || self.is_in_maintenance(machine).await?) {
@@ -232,6 +227,27 @@ impl Roller<'_> {
                 ));
             }
         }
+    }
+
+    async fn run_and_record(&mut self, machine: &Machine, turn: &mut Turn) -> Result<()> {
+        turn.has_command_begun = true;
+        turn.has_been_down = false;
+        self.record.store(turn)?;
+        // A command may itself wait for the end of the reboot.
+        let watching = async {
+            turn.has_been_down = self.args.reboot && machine.goes_down(self.client).await;
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            result = self.run_command(&machine.name) => result,
+            never = watching => never,
+        };
+        // A reboot during the repair of a failed command must not count as its success.
+        turn.has_command_begun = result.is_ok();
+        // After a broken connection, only a new boot ID proves that the command has worked.
+        turn.has_command_ended = result.is_ok() && !self.args.reboot;
+        self.record.store(turn)?;
+        result
     }
 
     async fn run_command(&self, machine: &str) -> Result<()> {

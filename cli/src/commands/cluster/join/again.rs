@@ -42,10 +42,11 @@ pub async fn enroll_again(
     stop(!settings.contains(&answer.node_id))?;
 
     let adopt = || {
+        // The CA's file follows the settings, because a retry takes it as proof that they are new.
+        replace(&config, new_settings.as_bytes(), PUBLIC)?;
         for (name, mode) in [("ca.pem", PUBLIC), ("tls.key", SECRET), ("tls.pem", PUBLIC)] {
             replace(&dir.join(name), &fs::read(staging.join(name))?, mode)?;
         }
-        replace(&config, new_settings.as_bytes(), PUBLIC)?;
         fs::remove_dir_all(&staging)
     };
     adopt().context(format!("`{}`", dir.display()))?;

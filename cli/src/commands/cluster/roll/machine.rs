@@ -1,7 +1,7 @@
 //! The machines of a roll, their order, and when one is healthy again.
 
 use nube_client::Client;
-use nube_client::error::{Error, Result};
+use nube_client::error::{Error, Exit, Result};
 use nube_present::health::cluster::runs_on;
 use nube_proto::v1::{Member, Node, NodeState};
 
@@ -60,6 +60,24 @@ pub fn in_order(mut hosts: Vec<Node>, controllers: &Controllers) -> Vec<Machine>
 }
 
 impl Machine {
+    /// Waits until one of its controllers is down, and returns `true`. Returns `false` at once for a
+    /// host, whose boot ID shows a reboot.
+    pub async fn goes_down(&self, client: &Client) -> bool {
+        while self.host.is_none() {
+            let is_down = match Controllers::survey(client).await {
+                Ok(controllers) => controllers.all.iter().any(|controller| {
+                    self.controllers.contains(&controller.member.id) && !controller.is_good
+                }),
+                Err(error) => error.exit() == Exit::Unavailable,
+            };
+            if is_down {
+                return true;
+            }
+            tokio::time::sleep(super::POLL).await;
+        }
+        false
+    }
+
     /// Refuses a host that somebody else is working on, or that the roll would stop at.
     pub fn check_start(&self) -> Result<()> {
         let name = &self.name;
@@ -98,7 +116,7 @@ impl<'a> Watch<'a> {
             turn,
             expects_reboot,
             since_ms: None,
-            has_been_down: false,
+            has_been_down: turn.has_been_down,
         }
     }
 

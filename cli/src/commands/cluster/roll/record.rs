@@ -25,6 +25,8 @@ pub struct Turn {
     pub old_problems: Vec<String>,
     pub has_command_begun: bool,
     pub has_command_ended: bool,
+    /// A machine without an agent was seen down while its command ran.
+    pub has_been_down: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -51,6 +53,7 @@ impl Turn {
             old_problems: problems.map(|problem| problem.check.clone()).collect(),
             has_command_begun: false,
             has_command_ended: false,
+            has_been_down: false,
         }
     }
 }

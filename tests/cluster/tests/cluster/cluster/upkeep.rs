@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::{host_of, text};
@@ -278,5 +280,36 @@ fn a_lack_of_room_stops_a_roll_and_a_backup_without_a_loss() -> Result<()> {
     fs::remove_file(filler)?;
     ctl(cloud, &set)?;
     assert_ne!(shell(&list)?, complete);
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite cluster"]
+fn a_roll_sees_a_reboot_that_its_command_waits_for() -> Result<()> {
+    let cloud = &up(&["a"])?;
+    await_version(cloud, 3)?;
+    let finished = cloud.scratch().join("finished");
+    let script = format!("until test -e {}; do sleep 0.1; done", finished.display());
+    let program = cloud.script("reboot-and-wait", &script)?;
+    // The controllers of a local cluster share one machine, which is named by its address.
+    let status = json(cloud, "cluster status")?;
+    let address = text(&status["members"][0], "address")?;
+    let (machine, _port) = address.rsplit_once(':').context("a port")?;
+    let line = format!(
+        "--timeout 1 cluster roll --reboot --wait-timeout 30 --node {machine} -- {program} {{}}"
+    );
+    let mut command = cloud.command(&Vec::from_iter(line.split(' ')))?;
+    let mut roll = command.stderr(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(roll.stderr.take().context("its messages")?).lines();
+    let mut read_lines = lines.by_ref().map_while(Result::ok);
+    ensure!(read_lines.any(|line| line.contains("running")));
+
+    cloud.process("controller-1")?.kill()?;
+    // The outage must outlast a poll and its time limit.
+    std::thread::sleep(Duration::from_secs(4));
+    cloud.start()?;
+    fs::write(finished, "")?;
+    let rest = Vec::from_iter(lines.map_while(Result::ok));
+    ensure!(roll.wait()?.success(), "{rest:?}");
     Ok(())
 }
