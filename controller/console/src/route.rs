@@ -274,7 +274,7 @@ async fn authenticate(
     let parameters = parameters.map_err(|_| invalid_address())?;
     let project = parameters
         .iter()
-        .find(|(name, _)| *name == "in_project")
+        .find(|(name, value)| *name == "in_project" && !value.is_empty())
         .map(|(_, value)| value);
 
     // This call fails if the session is no longer valid.

@@ -131,6 +131,11 @@ impl Client {
 
     /// The same caller in another project. `None` keeps the project.
     pub fn in_project(&self, project: Option<&str>) -> Result<Self> {
+        // A controller would take an empty name for the caller's own project.
+        if project == Some("") {
+            return Err(Error::usage("the project's name is empty")
+                .hint("`cloudctl project list` shows the names"));
+        }
         Ok(Self {
             stamp: self.stamp.clone().with_project(project)?,
             ..self.clone()

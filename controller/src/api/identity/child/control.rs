@@ -1,6 +1,7 @@
 //! What a parent's admin does with a child's instances.
 
 use nube_proto::v1::{self, ChildAction};
+use nube_state::billing::account::suspension;
 use nube_state::command::{ChangeInstance, PowerAction, RebuildInstance};
 use nube_state::compute::instance::sleep;
 use nube_state::identity::child::Child;
@@ -52,6 +53,9 @@ pub async fn run(
     let rehearsal = commands
         .iter()
         .try_fold(State::clone(&state), |before, command| {
+            if permit.cell_role.is_none() {
+                suspension::check(&before, permit.project, command)?;
+            }
             apply::previewed(&before, command)
         });
     rehearsal.map_err(|refusal| status::from_refusal(&refusal))?;

@@ -6,13 +6,16 @@ mod spec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use nube_proto::v1::{self, ClassChangeKind};
+use nube_state::billing::account::suspension;
 use nube_state::billing::budget;
+use nube_state::compute::instance::resize;
+use nube_state::compute::instance_type;
 use nube_state::identity::child::seat::{self, Attendee, Seat};
-use nube_state::identity::child::{self, Child, parent};
+use nube_state::identity::child::{self, Child, limits, parent};
 use nube_state::identity::invitation;
-use nube_state::identity::project::closure;
+use nube_state::identity::project::{self, closure};
 use nube_state::site::mail;
-use nube_state::{Project, Quota, Refusal, State, apply};
+use nube_state::{InstanceType, Project, Quota, Refusal, State, apply};
 use nube_types::{Name, Nanos, ProjectId};
 use tonic::Status;
 use unicode_normalization::UnicodeNormalization;
@@ -67,6 +70,36 @@ fn identity(seat: &Seat) -> (String, &str) {
         seat.team.to_lowercase(),
         single.map_or("", |person| &person.email),
     )
+}
+
+/// Returns whether a child that has no instance can get its seat's. One that cannot is left out, so
+/// that it does not block the rest of the roster.
+fn can_launch(state: &State, child: &Project, seat: &Seat) -> bool {
+    let template = state.images.get(&seat.image);
+    let Some(template) = template.filter(|image| image.is_for(state, child.id)) else {
+        return false;
+    };
+    if budget::admit(state, child.id).is_err() {
+        return false;
+    }
+    let size = state.instance_types.get(&seat.instance_type);
+    let fits = size.is_some_and(|size| {
+        let size = InstanceType {
+            disk: resize::disk_of(size, template),
+            ..size.clone()
+        };
+        let rows = project::quota_rows(state, child.id, &size, 1);
+        instance_type::check(state, &size, template).is_ok()
+            && limits::check_type(state, child.id, &size.name).is_ok()
+            && rows.iter().all(project::QuotaRow::fits)
+    });
+    if !fits {
+        warning::add(format!(
+            "{} gets no new server, because its quota or its allowed types exclude one of type {}",
+            child.name, seat.instance_type
+        ));
+    }
+    fits
 }
 
 fn addresses<'a>(people: impl IntoIterator<Item = &'a Attendee>) -> Vec<String> {
@@ -202,6 +235,7 @@ impl Plan {
         let is_uninvited = |person: &&Attendee| {
             let mut invitations = invitation::of_scope(state, Some(project.id));
             self.spec.invites
+                && suspension::reason(state, project.id).is_none()
                 && seat::accounts(state, project.id, &person.email)
                     .next()
                     .is_none()
@@ -209,7 +243,6 @@ impl Plan {
         };
         let is_leaving = |old: &&Attendee| wanted.people.iter().all(|new| new.email != old.email);
         let has_new_people = seat.people != wanted.people;
-        let template = state.images.get(&seat.image);
         let step = Step {
             action: Action::Update {
                 project: project.id,
@@ -222,8 +255,7 @@ impl Plan {
             },
             uninvited: addresses(wanted.people.iter().filter(is_uninvited)),
             needs_instance: state.project_use(project.id).instances == 0
-                && budget::admit(state, project.id).is_ok()
-                && template.is_some_and(|image| image.is_for(state, project.id)),
+                && can_launch(state, project, seat),
             leaving: addresses(seat.people.iter().filter(is_leaving)),
         };
         if has_new_people || step.needs_instance || !step.uninvited.is_empty() {

@@ -21,6 +21,13 @@ pub fn reason(state: &State, project: ProjectId) -> Option<&str> {
 
 /// Refuses a command that a suspended project may not send.
 pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Refusal> {
+    // A parent's admin sends these commands from the parent, and the child may be suspended alone.
+    let project = match command {
+        Command::Invite(invite) => invite.key.0.unwrap_or(project),
+        Command::SetRole(change) => change.project.unwrap_or(project),
+        Command::RebuildInstance(rebuild) => rebuild.project,
+        _ => project,
+    };
     match reason(state, project).is_some() && !is_allowed(state, command) {
         true => budget::check_limit(state, project),
         false => Ok(()),

@@ -82,6 +82,9 @@ fn a_teacher_runs_a_class_whose_students_stay_in_their_own_projects() -> Result<
     teacher.await_output(SHOW, "running", 2)?;
     assert_eq!(teacher.child_field(ANN, "/instances/0/id")?, server);
 
+    // A script's unset variable must not stand for the teacher's own project.
+    let mut unnamed = teacher.command("project delete --with-contents --yes")?;
+    nube_harness::run(unnamed.arg(""))?.refused(USAGE)?;
     teacher.ok(&format!("project delete {own} --with-contents --yes"))?;
     assert!(!teacher.ok(SHOW)?.contains(ANN));
     ann.run("list")?.refused(FORBIDDEN)?;
@@ -256,4 +259,32 @@ fn the_key_of_a_child_project_has_a_spending_cap() -> Result<()> {
     teacher.ok("image unshare micro --children")?;
     runner.run("image show school/micro")?.refused(NOT_FOUND)?;
     Ok(())
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_full_or_suspended_child_is_left_alone_and_blocks_no_roster() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = User::teacher(&cloud)?;
+    write_roster(&cloud, &format!("{ANN}, {BO}"))?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "running", 2)?;
+
+    let ann = User::student(&cloud, "ann")?;
+    ann.ok("delete server --wait")?;
+    ann.ok("volume create filler --size 1GiB")?;
+    let suspended = teacher.child_field(BO, "/project_name")?;
+    let operator = User::operator(&cloud);
+    operator.ok(&format!("customer suspend {suspended} --reason abuse"))?;
+    write_roster(&cloud, &format!("{ANN}, {BO}, {CY}"))?;
+    let updated = teacher.run(CREATE)?;
+    assert!(updated.err.contains("gets no new server"), "{updated:?}");
+    updated.ok()?;
+    teacher.await_output(&format!("{SHOW} {CY}"), "running", 1)?;
+
+    let reset = format!("class reset os {BO} --yes");
+    let refused = teacher.run(&reset)?;
+    assert!(refused.err.contains("abuse"), "{refused:?}");
+    operator.ok(&format!("customer resume {suspended}"))?;
+    teacher.ok(&reset).map(drop)
 }
