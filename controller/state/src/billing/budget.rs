@@ -71,6 +71,7 @@ impl Budget {
         scale(self.monthly, threshold.percent, 100)
     }
 
+    /// Returns the amount at which the budget stops instances, if it does.
     fn hard_limit(&self) -> Option<Nanos> {
         let mut thresholds = self.thresholds.iter();
         let stop = thresholds.find(|threshold| threshold.action == Action::Stop)?;
@@ -158,11 +159,11 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
         || account.suspension.is_some()
         || child::get(state, project).is_some_and(|child| child.has_ended())
         || is_at_child_limit(state, project);
-    let of_parent = account.parent.and_then(|parent| in_force(state, parent));
+    let parent_action = account.parent.and_then(|parent| in_force(state, parent));
     reached
         .map(|threshold| threshold.action)
         .chain(is_forced.then_some(Action::Stop))
-        .chain(of_parent)
+        .chain(parent_action)
         .max()
 }
 

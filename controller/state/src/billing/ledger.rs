@@ -393,7 +393,8 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// A child gets its parent's discount. It gets no free units, which a tenant could multiply.
+/// Returns an empty meter for the project. A child gets its parent's discount, but no free units,
+/// because a tenant could multiply those by creating children.
 pub(crate) fn new_meter<'a>(
     state: &State,
     book: &'a PriceBook,

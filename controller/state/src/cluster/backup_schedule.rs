@@ -52,7 +52,7 @@ pub struct Attempt {
     pub problem: String,
 }
 
-/// Its table has at most one record.
+/// The operator's plan and its progress. The table has at most one record.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterBackupSchedule {
     #[n(0)]
@@ -60,7 +60,7 @@ pub struct ClusterBackupSchedule {
     /// The log index at which the plan was set.
     #[n(1)]
     pub revision: u64,
-    /// The last attempt since then.
+    /// The last attempt since the plan was set.
     #[n(2)]
     pub attempt: Option<Attempt>,
     /// The start of the newest complete backup in the target.
@@ -77,12 +77,14 @@ impl Record for ClusterBackupSchedule {
 }
 
 impl ClusterBackupSchedule {
-    /// A restored cluster may be a trial, which must not expire the backups of the real one.
+    /// Returns whether the schedule has come from a backup. A restored cluster may be a trial,
+    /// which must not expire the backups of the real one.
     pub fn is_paused(&self, state: &State) -> bool {
         state.was_restored_since(self.revision)
     }
 
-    /// A restore loses the invoices that are newer than its backup, so new ones cause a backup.
+    /// Returns whether the leader should take a backup now. New invoices bring it forward, because
+    /// a restore loses those that are newer than its backup.
     pub fn is_due(&self, state: &State) -> bool {
         let has_waited = |attempt: &Attempt| {
             let is_current =

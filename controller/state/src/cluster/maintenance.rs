@@ -17,7 +17,7 @@ pub struct Maintenance {
     /// An operator had drained the host before, so it stays empty afterwards.
     #[n(1)]
     pub was_drained: bool,
-    /// VMs that could not leave live cannot return live either.
+    /// The residents were moved cold, so they return cold too.
     #[n(2)]
     pub is_cold: bool,
     /// The instances and the unattached volumes that were told to leave.
@@ -25,6 +25,7 @@ pub struct Maintenance {
     pub residents: Vec<Origin>,
 }
 
+/// Evacuates the host, and records what leaves it. A repeated command adds to the residents.
 pub(crate) fn begin(state: &mut State, command: &EvacuateNode) -> Result<Outcome, Refusal> {
     let host = resource::get::<Node>(state, &command.node)?;
     let mut maintenance = host.maintenance.clone().unwrap_or_else(|| {
@@ -75,7 +76,8 @@ fn check_return(state: &State, host: &Node) -> Result<(), Refusal> {
     Err(Refusal::conflict(Kind::Node, &host.facts.name, why))
 }
 
-/// The moves get the free ids from `first_operation` on.
+/// Ends the maintenance. Unless the host was drained before, it is opened and its residents are
+/// moved back. The moves get the free ids from `first_operation` on.
 pub(crate) fn end(
     state: &mut State,
     node: NodeId,
@@ -100,7 +102,8 @@ pub(crate) fn end(
     Ok(Outcome::Done)
 }
 
-/// Leaves a resident alone that is on the host already, or was deleted, attached or moved since.
+/// Queues the move of a resident back to the host, unless it is there already, is moving, or was
+/// deleted or attached meanwhile.
 fn queue_return(
     state: &mut State,
     resident: Origin,

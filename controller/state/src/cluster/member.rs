@@ -183,8 +183,8 @@ pub(crate) fn set_address(state: &mut State, new: &NewMember) -> Result<Outcome,
     check_address(new.for_agents())?;
     let member = present(state).find(|member| member.id == new.id);
     let member = member.ok_or_else(|| Refusal::not_found(Kind::Member, new.id))?;
-    let has_it = |other: &&Member| other.id != new.id && other.address == new.address;
-    if let Some(other) = present(state).find(has_it) {
+    let has_same_address = |other: &&Member| other.id != new.id && other.address == new.address;
+    if let Some(other) = present(state).find(has_same_address) {
         let rule = format!("member {} has {} already", other.id, new.address);
         return Err(Refusal::invalid("address", rule));
     }

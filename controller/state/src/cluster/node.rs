@@ -137,7 +137,7 @@ pub struct Node {
     /// It may have displaced disks, and gets no new work until the leader has looked.
     #[cbor(n(14), skip_if = "std::ops::Not::not")]
     pub awaits_inspection: bool,
-    /// Why it gets no new work, as its agent has reported to the leader.
+    /// The problem, as its agent has reported it, because of which it gets no new work.
     #[n(15)]
     pub impairment: Option<String>,
     #[n(16)]

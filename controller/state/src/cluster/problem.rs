@@ -22,6 +22,7 @@ use crate::{Outcome, Refusal, State};
 
 /// A bulletin describes this many problems, and counts the rest.
 const DESCRIBED_MAX: usize = 20;
+/// A finding suggests at most this many commands.
 const COMMANDS_MAX: usize = 4;
 
 /// Who is told: a project's admins, or with `None` the cluster's.
@@ -141,9 +142,9 @@ impl Problem {
     }
 
     /// Returns whether the next bulletin mentions it.
-    fn is_news(&self, now: TimestampMs) -> bool {
+    fn is_for_bulletin(&self, now: TimestampMs) -> bool {
         match (self.announced, self.is_open()) {
-            (Announced::Beginning(told), true) => self.finding.severity > told,
+            (Announced::Beginning(severity), true) => self.finding.severity > severity,
             (Announced::Beginning(_), false) => {
                 !self.has_relapsed || self.has_been_over_for(PROBLEM_RELAPSE_MS, now)
             }
@@ -158,7 +159,7 @@ impl Problem {
             true => now.since_ms(self.since) >= PROBLEM_BEGINS_MS,
             false => self.has_been_over_for(PROBLEM_ENDS_MS, now),
         };
-        has_waited && self.is_news(now)
+        has_waited && self.is_for_bulletin(now)
     }
 
     fn may_be_forgotten(&self, now: TimestampMs) -> bool {
@@ -215,6 +216,7 @@ pub(crate) fn change(
     Ok(Outcome::Done)
 }
 
+/// Stores a finding as an open problem. A new one is dropped if the audience has too many.
 fn record(state: &mut State, audience: Audience, finding: Finding) {
     let known = state.problems.get(&(audience, finding.name.clone()));
     if !known.is_some_and(Problem::is_open) && open(state, audience).count() >= PROBLEMS_MAX {
@@ -261,31 +263,33 @@ pub(crate) fn record_incident(state: &mut State, project: ProjectId, name: Strin
     });
 }
 
+/// Sends one bulletin if any problem of the audience is due, and forgets the old problems.
 fn announce(state: &mut State, audience: Audience) {
     let now = state.time;
     let problems = Vec::from_iter(records(state, audience).cloned());
     let is_due = problems.iter().any(|problem| problem.is_due(now));
-    let mut news = Vec::new();
+    let mut mentioned = Vec::new();
     for mut problem in problems {
         if problem.may_be_forgotten(now) {
             state.problems.remove(&problem.key());
-        } else if is_due && problem.is_news(now) {
+        } else if is_due && problem.is_for_bulletin(now) {
             problem.announced = match problem.is_open() {
                 true => Announced::Beginning(problem.finding.severity),
                 false => Announced::End,
             };
             state.problems.put(problem.clone());
-            news.push(problem);
+            mentioned.push(problem);
         }
     }
-    if news.is_empty() {
+    if mentioned.is_empty() {
         return;
     }
-    news.sort_by_key(|problem| std::cmp::Reverse((problem.is_open(), problem.finding.severity)));
-    let omitted = news.len().saturating_sub(DESCRIBED_MAX);
-    news.truncate(DESCRIBED_MAX);
+    mentioned
+        .sort_by_key(|problem| std::cmp::Reverse((problem.is_open(), problem.finding.severity)));
+    let omitted = mentioned.len().saturating_sub(DESCRIBED_MAX);
+    mentioned.truncate(DESCRIBED_MAX);
     let bulletin = Bulletin {
-        problems: news,
+        problems: mentioned,
         omitted: u32::try_from(omitted).unwrap_or(u32::MAX),
     };
     send(state, audience, Notice::Problems(bulletin));

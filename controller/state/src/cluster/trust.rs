@@ -258,9 +258,9 @@ fn record_displaced(state: &mut State, node: NodeId) {
     }
     displaced::expire(state);
     let instances = state.instances_on(node);
-    let left = instances
+    let left_behind = instances
         .filter(|instance| instance.keeps_disks() && instance.desired != DesiredState::Deleted);
-    for instance in Vec::from_iter(left.cloned()) {
+    for instance in Vec::from_iter(left_behind.cloned()) {
         displaced::record_instance(state, &instance);
     }
 }

@@ -219,7 +219,7 @@ pub struct Instance {
     /// The default, 0, is stored as `None`. See [`start_order`].
     #[n(51)]
     pub start_priority: Option<u32>,
-    /// Since then, its start has waited for instances with a higher priority.
+    /// The time since which its start has waited for instances with a higher priority.
     #[n(52)]
     pub held_since: Option<TimestampMs>,
 }

@@ -354,6 +354,7 @@ impl GroupMember {
     }
 }
 
+/// Records that a member's guest has answered on the ready port.
 pub(crate) fn confirm_member(
     state: &mut State,
     group: ScalingGroupId,

@@ -36,7 +36,7 @@ pub struct Child {
     pub limits: Limits,
     #[n(3)]
     pub phase: Phase,
-    /// Its place in a class.
+    /// The seat is `None` for a child that belongs to no class.
     #[n(4)]
     pub seat: Option<Seat>,
     /// The sum of its lines on the parent's invoices.
@@ -96,6 +96,7 @@ pub fn payer(state: &State, project: ProjectId) -> ProjectId {
     parent_of(state, project).unwrap_or(project)
 }
 
+/// Returns the project's record as a child. A deleted child keeps it until it is invoiced.
 pub fn get(state: &State, project: ProjectId) -> Option<&Child> {
     state.children.get(&(parent_of(state, project)?, project))
 }

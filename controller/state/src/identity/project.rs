@@ -147,7 +147,7 @@ impl QuotaRow {
     }
 }
 
-/// A parent's quota has to cover its own use and its children's whole quotas.
+/// Returns the project's own use plus its children's whole quotas, since its quota covers both.
 fn use_with_children(state: &State, project: ProjectId) -> ProjectUse {
     let delegated = parent::delegated(state, project);
     state.project_use(project).plus(ProjectUse {

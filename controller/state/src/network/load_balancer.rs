@@ -85,7 +85,8 @@ impl Options {
         *self == Self::default()
     }
 
-    /// A target that sees its client's address cannot tell that flow from a direct one.
+    /// Returns whether the targets' security groups filter its flows. That follows from keeping
+    /// the client's address, because a target cannot tell such a flow from a direct one.
     pub fn is_filtered(&self) -> bool {
         self.applies_security_groups || self.keeps_client_address
     }
@@ -105,7 +106,7 @@ pub struct LoadBalancer {
     /// IPv4 address in `network`, allocated and released like an instance's.
     #[n(4)]
     pub address: u32,
-    /// Hosts do not know a load balancer that has none.
+    /// A load balancer without listeners is not sent to the hosts.
     #[n(5)]
     pub listeners: Vec<Listener>,
     /// Undeleted instances in the network with all of these labels are targets.

@@ -170,7 +170,8 @@ pub(crate) fn retry_at(now: TimestampMs, failures: u32, asked_seconds: u32) -> T
     TimestampMs(now.0.saturating_add(seconds * 1000))
 }
 
-/// A tenant's site could set cookies for the console if its name were below the console's.
+/// Refuses if the tenants' domain and the console's name contain each other, because a tenant's
+/// site could then set cookies for the console.
 pub(crate) fn check_apart(field: &str, domain: &str, console: Option<&str>) -> Result<(), Refusal> {
     let console = console.unwrap_or_default();
     let overlaps = hostname::is_within(domain, console) || hostname::is_within(console, domain);
@@ -206,6 +207,7 @@ fn check(state: &State, settings: &Settings) -> Result<(), Refusal> {
     ranges.try_for_each(|range| settings.check_range(range))
 }
 
+/// Replaces the settings. The domain can change or be removed only while no name is published.
 pub(crate) fn set(state: &mut State, new: Option<Box<Settings>>) -> Result<Outcome, Refusal> {
     let new = new.map(|settings| *settings);
     if let Some(settings) = &new {

@@ -69,7 +69,8 @@ pub enum Choice {
     /// A label below the operator's domain starts with this, or else with the target's name.
     #[n(0)]
     Shared(#[n(0)] Option<Name>),
-    /// The proposer has found the project's proof in DNS, and no longer that of the other project.
+    /// The tenant's own domain, for which the proposer has found the project's proof in DNS. The
+    /// second field names a project that has the domain, but no longer a proof.
     #[n(1)]
     Custom(#[n(0)] String, #[n(1)] Option<ProjectId>),
 }

@@ -289,7 +289,7 @@ pub(crate) fn delete(
     Ok(Outcome::Done)
 }
 
-/// Keeps a backup that a recovery has used from its schedule.
+/// Keeps the schedule from deleting a backup that a recovery has used.
 pub(crate) fn hold(state: &mut State, id: BackupId) {
     set_held(state, id, true);
 }
@@ -306,7 +306,7 @@ fn set_held(state: &mut State, id: BackupId, is_held: bool) {
     }
 }
 
-/// Leaves a held backup, and those of the volumes that were copied with it, to their schedule.
+/// Lets the schedule delete a held backup again, and those of the volumes that were copied with it.
 pub(crate) fn acknowledge(
     state: &mut State,
     project: ProjectId,

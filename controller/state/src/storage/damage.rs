@@ -40,6 +40,7 @@ pub fn is_marked(state: &State, file: &Blob) -> bool {
     state.damaged_files.get(&file.sha256).is_some()
 }
 
+/// Returns whether any of the files is marked as damaged.
 pub fn has_marked<'a>(state: &State, mut files: impl Iterator<Item = &'a Blob>) -> bool {
     !state.damaged_files.is_empty() && files.any(|file| is_marked(state, file))
 }

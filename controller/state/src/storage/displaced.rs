@@ -24,7 +24,8 @@ use crate::storage::volume::{self, Backend, Content, Volume};
 use crate::table::Record;
 use crate::{Instance, Kind, Node, Outcome, Refusal, State, resource};
 
-/// After this long, a returning host's disks are only listed by `cloudctl cluster differences`.
+/// A record is kept this long. A host that returns later has its disks only listed, by
+/// `cloudctl cluster differences`.
 const KEPT_MS: u64 = 400 * 86_400_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -94,6 +95,7 @@ impl Volume {
     }
 }
 
+/// Returns the records of the disks that were left on this host.
 pub fn left_on(state: &State, node: NodeId) -> impl Iterator<Item = &Displaced> {
     let records = state
         .displaced
@@ -145,7 +147,7 @@ pub(crate) fn record_instance(state: &mut State, instance: &Instance) {
 
 /// Records a local volume that is left on its host.
 pub(crate) fn record_volume(state: &mut State, volume: &Volume) {
-    // The record of the disk that such a volume was to be made of still exists.
+    // A volume that is still to be made of a displaced disk needs no record: that disk has one.
     let Some(node) = volume
         .node
         .filter(|_| volume.pending_displacement().is_none())
@@ -194,6 +196,7 @@ pub(crate) fn may_have_returned(state: &State, host: &Node) -> bool {
         && expected_on(state, host.facts.id).next().is_some()
 }
 
+/// Turns the displaced disks that a host has into volumes, and ends its inspection.
 pub(crate) fn inspect(state: &mut State, command: &InspectNode) -> Result<Outcome, Refusal> {
     let node = command.node;
     let host = resource::get::<Node>(state, &node)?;

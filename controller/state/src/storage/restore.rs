@@ -215,6 +215,7 @@ fn running_backups<'a>(
     })
 }
 
+/// Creates the operation. The instance stays unchanged until the leader has checked the backups.
 pub(crate) fn start(state: &mut State, command: &StartRestore) -> Result<Outcome, Refusal> {
     let plan = check(state, command)?;
     let instance = plan.instance;
@@ -275,6 +276,7 @@ pub(crate) fn progress(
     Ok(Outcome::Done)
 }
 
+/// Returns why a running restore cannot go on, or `None` if it can.
 fn obstacle(state: &State, instance: &Instance, job: &RestoreJob) -> Option<&'static str> {
     let host = state.nodes.get(&instance.node);
     if instance.desired == DesiredState::Deleted {
@@ -302,6 +304,7 @@ pub(crate) fn result(
     if let Some(why) = obstacle(state, instance, job) {
         return Some(Err(why.to_owned()));
     }
+    // A restore whose backups are still being checked goes on.
     job.to?;
     let unfilled = || volume::of_instance(state, instance.id).filter(|disk| disk.awaits_refill());
     // This tick gives such a volume up, and it may be detached before the next one.

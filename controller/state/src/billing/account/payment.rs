@@ -44,8 +44,8 @@ pub(crate) fn add(state: &mut State, credit: &AddCredit) -> Result<Outcome, Refu
     if version::current(state) >= version::V3 {
         let last = of_project(state, credit.project).last();
         let number = last.map_or(0, |last| last.number) + 1;
-        let dropped = number.saturating_sub(PAYMENTS_PER_PROJECT_MAX);
-        state.payments.remove(&(credit.project, dropped));
+        let oldest_number = number.saturating_sub(PAYMENTS_PER_PROJECT_MAX);
+        state.payments.remove(&(credit.project, oldest_number));
         state.payments.put(Payment {
             number,
             credit: credit.clone(),

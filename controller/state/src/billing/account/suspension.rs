@@ -83,7 +83,7 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         | UpdateScalingGroup(..)
         | UpdateVolume(..) => true,
 
-        // A later end keeps a suspended class from being deleted.
+        // A suspended parent may postpone the end of its children, so that they are not deleted.
         UpdateChild(..) => true,
 
         RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,

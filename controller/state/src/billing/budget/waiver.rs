@@ -17,7 +17,8 @@ pub(super) enum Cause {
 }
 
 impl BudgetMonth {
-    /// `is_own_limit` is false in a child whose parent's limit was passed.
+    /// Returns the field that counts this cause. `is_own_limit` is false in a child whose parent's
+    /// limit was passed.
     fn waiver(&mut self, cause: Cause, is_own_limit: bool) -> &mut Nanos {
         match cause {
             Cause::Budget if is_own_limit => &mut self.waived,
@@ -40,8 +41,8 @@ pub(crate) fn total(state: &State, project: ProjectId, month: UtcMonth) -> Nanos
         .sum()
 }
 
-/// Waives at most the month's compute charges. The project and its children share the amount in
-/// proportion to those.
+/// Waives `excess`, but at most the month's compute charges. The project and its children share
+/// the amount in proportion to their compute charges.
 pub(super) fn grant(
     state: &mut State,
     project: ProjectId,

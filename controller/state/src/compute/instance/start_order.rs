@@ -60,8 +60,9 @@ pub(super) fn follow(before: &Instance, after: &mut Instance) {
     }
 }
 
-/// After a restart of the whole cluster, an instance counts as running until its host reports. So
-/// only a heartbeat from after `since` proves that it runs.
+/// Returns whether the instance has run for [`HEAD_START_MS`]. After a restart of the whole
+/// cluster, it counts as running until its host reports, so only a heartbeat from after `since`
+/// proves that it runs.
 fn has_had_head_start(state: &State, instance: &Instance, since: TimestampMs) -> bool {
     let host = state.nodes.get(&instance.node);
     instance.state == InstanceState::Running

@@ -49,7 +49,7 @@ pub struct UpdateInstance {
     pub behavior: Option<super::behavior::Behavior>,
     #[n(12)]
     pub sleep_policy: Option<nube_types::sleep::Policy>,
-    /// Only a stopped instance accepts this and the next field.
+    /// Only a stopped instance accepts a change of the policy or of `restore_delay_s`.
     #[n(13)]
     pub on_host_failure: Option<instance::HostFailurePolicy>,
     #[n(14)]

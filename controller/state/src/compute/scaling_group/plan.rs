@@ -288,7 +288,8 @@ fn classify<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Clas
     classified
 }
 
-/// A member that no load balancer selects any more has lost its connections, and need not drain.
+/// Returns whether a leaving member must drain. One that no load balancer selects any more has
+/// lost its connections already.
 fn may_have_connections(state: &State, instance: &Instance) -> bool {
     version::current(state) < version::V3
         || load_balancer::of_target(state, instance).next().is_some()

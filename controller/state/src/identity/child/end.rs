@@ -12,6 +12,7 @@ use crate::site::mail::{self, Topic};
 use crate::table::Record;
 use crate::{Command, Outcome, Refusal, State};
 
+/// A child's people and its parent are warned this long before its end.
 const WARNING_MS: u64 = 7 * 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -89,18 +90,19 @@ pub(crate) fn advance(state: &mut State, project: ProjectId) -> Result<Outcome, 
     Ok(Outcome::Done)
 }
 
-/// Tells the child's people of its new phase, and the parent once for all that end together.
+/// Stores the child's new phase, and mails its people. The parent gets one mail for all children
+/// that end together.
 fn enter(state: &mut State, child: Child, phase: Phase, ends_at: TimestampMs) {
     let topic = Topic::Ending(Ending {
         ends_at,
         deleted_at: child.limits.deletion_after(ends_at.max(state.time)),
         has_ended: phase != Phase::Warned,
     });
-    let is_parent_told = super::living(state, child.parent).any(|sibling| {
+    let is_parent_notified = super::living(state, child.parent).any(|sibling| {
         sibling.limits.ends_at == Some(ends_at)
             && std::mem::discriminant(&sibling.phase) == std::mem::discriminant(&phase)
     });
-    if !is_parent_told {
+    if !is_parent_notified {
         mail::notify(state, child.parent, topic.clone());
     }
     mail::notify(state, child.project, topic);

@@ -15,7 +15,7 @@ use crate::{Image, InstanceType, Kind, Refusal, State};
 const DAY_S: u32 = 86_400;
 const GRACE_DAYS_DEFAULT: u32 = 14;
 const GRACE_DAYS_MAX: u32 = 365;
-/// A later end is a mistyped year.
+/// An end that lies further ahead is taken for a mistyped year.
 const LIFETIME_MS_MAX: u64 = 10 * 366 * 86_400_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -133,6 +133,7 @@ pub fn default_type<'a>(
         .or_else(|| instance_type::default_for(state, image))
 }
 
+/// Refuses an instance type that the project's parent does not allow.
 pub fn check_type(state: &State, project: ProjectId, name: &str) -> Result<(), Refusal> {
     let allowed = allowed_types(state, project);
     if allowed.is_empty() || allowed.iter().any(|allowed| allowed == name) {

@@ -14,7 +14,7 @@ use crate::table::Record;
 use crate::{Kind, Outcome, Quota, Refusal, State};
 
 const INVITATION_WINDOW_DAYS: u64 = 7;
-/// The sum of all children's quotas must not overflow.
+/// The limit on each amount of a child's quota keeps the sum of all children from overflowing.
 const CHILD_QUOTA_MAX: u64 = 1 << 40;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -28,7 +28,8 @@ pub struct Parent {
     pub invitations_max: u32,
     #[n(3)]
     pub children: u32,
-    /// These still take memory, and a line on an invoice.
+    /// Deleted children count until they are invoiced, because they take memory and an invoice
+    /// line.
     #[n(4)]
     pub deleted_children: u32,
     /// The sum of the children's quotas.
@@ -187,6 +188,7 @@ fn check_covers(quota: &Quota, needed: &Quota, takers: &str) -> Result<(), Refus
     Ok(())
 }
 
+/// Sets how many children and invitations a project may have. Existing children stay.
 pub(crate) fn allow(
     state: &mut State,
     project: ProjectId,

@@ -19,7 +19,7 @@ pub struct Seat {
     pub team: String,
     #[n(2)]
     pub people: Vec<Attendee>,
-    /// The template, which its owner may have deleted since.
+    /// The image of the class's servers, which its owner may have deleted since.
     #[n(3)]
     pub image: ImageId,
     #[n(4)]
@@ -106,7 +106,7 @@ fn remove(state: &mut State, project: ProjectId, email: &str) -> Result<(), Refu
         if state
             .principals
             .get(&member)
-            .is_some_and(|left| left.roles.is_empty())
+            .is_some_and(|former| former.roles.is_empty())
         {
             principal::delete(state, member)?;
         }

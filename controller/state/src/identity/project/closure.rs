@@ -18,6 +18,9 @@ use crate::{Outcome, Refusal, State, resource};
 /// Together these bound the work of a tick.
 const DELETES_PER_STEP: usize = 200;
 const STEPS_PER_TICK: usize = 16;
+/// A closure that has deleted nothing pauses for its age divided by this, up to the maximum.
+const IDLE_PAUSE_DIVISOR: u64 = 8;
+const IDLE_PAUSE_MS_MAX: u64 = 60_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CloseProject {
@@ -46,6 +49,7 @@ pub fn running(state: &State, project: ProjectId) -> Option<&Operation> {
     operation.filter(|operation| operation.is_running())
 }
 
+/// Returns the project's instances that have delete protection.
 pub fn protected(state: &State, project: ProjectId) -> impl Iterator<Item = &Instance> {
     let instances = state.instances_of(project, None);
     instances.filter(|instance| instance.protected)
@@ -106,6 +110,7 @@ pub(crate) fn advance(state: &mut State) {
     }
 }
 
+/// Deletes a batch of the contents, and then the project if it is empty.
 fn step(state: &mut State, mut operation: Operation, mut closure: Closure) {
     let project = operation.project;
     cancel_other_operations(state, &operation);
@@ -143,7 +148,7 @@ fn step(state: &mut State, mut operation: Operation, mut closure: Closure) {
 
 /// A closure that waits for a host looks again less often as it ages, but at least once a minute.
 fn idle_pause_ms(age_ms: u64) -> u64 {
-    (age_ms / 8).min(60_000)
+    (age_ms / IDLE_PAUSE_DIVISOR).min(IDLE_PAUSE_MS_MAX)
 }
 
 /// Cancels backups, imports and copies. Moves and restores end with their instance.
@@ -160,7 +165,7 @@ fn cancel_other_operations(state: &mut State, closure: &Operation) {
     }
 }
 
-/// Returns how many it has deleted.
+/// Deletes a batch of instances, also protected ones, and returns their number.
 fn delete_instances(state: &mut State, project: ProjectId) -> usize {
     let living = state
         .instances_of(project, None)
@@ -174,7 +179,7 @@ fn delete_instances(state: &mut State, project: ProjectId) -> usize {
     count
 }
 
-/// Returns how many it has deleted.
+/// Deletes a batch of the resources other than instances, and returns their number.
 fn delete_other_contents(state: &mut State, project: ProjectId) -> usize {
     // A refused resource is still in use and waits for a later step, or goes with the project.
     let commands = contents::deletes(state, project);
@@ -182,6 +187,7 @@ fn delete_other_contents(state: &mut State, project: ProjectId) -> usize {
     accepted.take(DELETES_PER_STEP).count()
 }
 
+/// Deletes an empty project, and the principals that have no role anywhere else.
 fn delete_with_people(state: &mut State, project: ProjectId) -> Result<(), Refusal> {
     let name = project::find(state, project)?.name.clone();
     let admins = principal::admin_addresses(state, Some(project));

@@ -88,6 +88,7 @@ impl Quota {
         names: None,
     };
 
+    /// Returns the limits with their defaults filled in, in the order of [`Self::RESOURCES`].
     pub fn amounts(&self) -> [u64; 10] {
         [
             self.instances,

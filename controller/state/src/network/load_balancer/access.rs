@@ -1,7 +1,7 @@
 //! Decides whether a load balancer with security groups of its own may reach a target.
 //!
-//! It connects as a member of those groups, from its private address. That is the same for every
-//! client, so no host evaluates these rules: a blocked target is simply not sent to the hosts.
+//! The load balancer connects as a member of those groups, from its private address. That is the
+//! same for every client, so no host evaluates these rules: a blocked target is not sent to them.
 
 use std::net::Ipv4Addr;
 

@@ -8,6 +8,7 @@ use crate::network::exposed_port::{self, Service};
 use crate::network::{address, published_name};
 use crate::{Kind, Outcome, Refusal, State, resource};
 
+/// Returns the load balancer with the command's settings, which are not checked yet.
 fn changed(before: &LoadBalancer, command: &UpdateLoadBalancer) -> LoadBalancer {
     let mut balancer = before.clone();
     let first_target_port =
@@ -18,6 +19,7 @@ fn changed(before: &LoadBalancer, command: &UpdateLoadBalancer) -> LoadBalancer 
     if let Some(labels) = &command.target_labels {
         balancer.target_labels.clone_from(labels);
     }
+    // A health check on the first listener's target port follows that port.
     let checked_first_port = first_target_port(before) == Some(before.health_check.port);
     let followed_port = first_target_port(&balancer).filter(|_| checked_first_port);
     let check = &mut balancer.health_check;

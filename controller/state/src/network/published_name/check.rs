@@ -49,6 +49,7 @@ pub enum CheckResult {
 /// A name whose order is postponed is looked at again after at least this time.
 const POSTPONEMENT_MS_MIN: u64 = 1_000;
 
+/// Suspends a custom domain whose proof has been missing for too long, or ends its suspension.
 fn follow_proof(claim: &mut NameClaim, is_proven: Option<bool>, now: TimestampMs) {
     match is_proven {
         Some(true) => {

@@ -18,6 +18,10 @@ const DAY_MS: u64 = 86_400_000;
 const RATE_WINDOW_MS: u64 = 7 * DAY_MS;
 /// Publishing a name again repeats its check, but no sooner than this after a failed order.
 const ORDER_GAP_MS: u64 = 15 * 60_000;
+/// This many failures are retried without that gap, because new DNS records take time to spread.
+const EARLY_RETRIES: u32 = 2;
+/// In one rate window, a project may claim this many times its quota of names.
+const NEW_NAMES_FACTOR: u64 = 2;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NameClaim {
@@ -92,8 +96,7 @@ impl NameClaim {
             .as_ref()
             .map(|certificate| certificate.renew_at);
         let after_refusal = self.refused_at.map(|at| TimestampMs(at.0 + ORDER_GAP_MS));
-        // The first refusals are retried sooner, because new DNS records take some time to spread.
-        let after_refusal = after_refusal.filter(|_| self.failures > 2);
+        let after_refusal = after_refusal.filter(|_| self.failures > EARLY_RETRIES);
         settings
             .orders_for(self.is_custom)
             .then(|| renew_at.max(after_refusal).unwrap_or(TimestampMs(0)))
@@ -105,6 +108,7 @@ impl NameClaim {
         wildcard.or(self.own_certificate(settings))
     }
 
+    /// Returns the certificate that was ordered for this name, unless the settings no longer use it.
     pub fn own_certificate(&self, settings: &Settings) -> Option<&Certificate> {
         self.certificate
             .as_ref()
@@ -181,7 +185,8 @@ pub(super) fn check(
     }
 }
 
-/// All projects share the authority's rate limits, so one of them must not use those up.
+/// Refuses a new name if the project has claimed too many lately. All projects share the
+/// authority's rate limits, so one of them must not use those up.
 fn check_rate(
     state: &State,
     project: ProjectId,
@@ -193,7 +198,7 @@ fn check_rate(
     }
     let quota = project::find(state, project)?.quota.names_max();
     let limit = quota
-        .saturating_mul(2)
+        .saturating_mul(NEW_NAMES_FACTOR)
         .min(RESERVED_NAMES_PER_PROJECT_MAX as u64)
         .max(quota);
     let is_recent = |claim: &&NameClaim| state.time.since_ms(claim.claimed_at) < RATE_WINDOW_MS;

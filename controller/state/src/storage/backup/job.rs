@@ -323,10 +323,10 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
 fn suspect_earlier(state: &mut State, project: ProjectId, origin: Origin) {
     let backups = backup::of_origin(state, project, origin);
     let full_read_at = backups.last().and_then(|newest| newest.full_read_at);
-    let since = backups
+    let since_full_read = backups
         .into_iter()
         .filter(|backup| full_read_at.is_some() && backup.full_read_at == full_read_at);
-    for mut backup in Vec::from_iter(since.cloned()) {
+    for mut backup in Vec::from_iter(since_full_read.cloned()) {
         backup.is_suspect = true;
         backup.revision = state.index;
         let note = Note::new("backup.suspect", Kind::Backup, backup.id, &backup.name);

@@ -25,7 +25,7 @@ use crate::{Instance, Volume};
 const RETRY_MS: u64 = 60_000;
 /// The limit keeps the shift from overflowing. The pause exceeds every interval by then.
 const RETRY_DOUBLINGS_MAX: u32 = 20;
-/// Earlier cluster versions read the whole disk for each backup.
+/// The shortest interval before cluster version 3, in which each backup reads the whole disk.
 const EVERY_S_MIN_BEFORE_V3: u64 = 15 * 60;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -221,6 +221,7 @@ fn expired(state: &State, schedule: &BackupSchedule) -> Vec<Backup> {
     });
     let sets: Vec<Vec<&Backup>> = sets.collect();
 
+    // Applies the retention to those sets in which every backup counts.
     let select = |counts: fn(&Backup) -> bool| {
         let counted = sets
             .iter()

@@ -35,8 +35,8 @@ pub struct BeginRestore {
 impl Plan<'_> {
     /// Returns the image that the instance boots with afterwards.
     pub fn image(&self) -> ImageId {
-        let of_backup = self.root_backup().and_then(|backup| backup.image);
-        of_backup.unwrap_or(self.instance.image)
+        let backup_image = self.root_backup().and_then(|backup| backup.image);
+        backup_image.unwrap_or(self.instance.image)
     }
 
     /// Returns the devices that the restored system was installed with, on the instance's version.
@@ -226,6 +226,7 @@ fn recover(
     Ok(())
 }
 
+/// Gives one disk of a recovered instance its contents and its new host, or leaves it lost.
 fn recover_disk(state: &mut State, disk: &Disk<'_>, instance: &Instance) -> Result<(), Refusal> {
     if let Some(backup) = disk.fill.backup() {
         backup::hold(state, backup.id);

@@ -113,6 +113,7 @@ fn parts<'a>(state: &'a State, root: &'a Backup) -> impl Iterator<Item = &'a Bac
     ids.filter_map(|id| state.backups.get(&id))
 }
 
+/// Returns whether a root disk's backup and those of its volumes are all trusted.
 fn is_whole(state: &State, root: &Backup) -> bool {
     root.is_trusted() && parts(state, root).all(Backup::is_trusted)
 }

@@ -155,6 +155,7 @@ pub(super) fn end_run(state: &mut State, instance: &Instance) {
     state.overruns.remove(&instance.id);
 }
 
+/// Ends the instance's run on its fenced host, and starts a restore if there is an intact backup.
 pub(crate) fn expire_lease(state: &mut State, command: &ExpireLease) -> Result<Outcome, Refusal> {
     let mut instance = resource::get::<Instance>(state, &command.instance)?.clone();
     let host = resource::get::<Node>(state, &instance.node)?;

@@ -47,6 +47,7 @@ fn store(state: &mut State, mut volume: Volume, source: Option<Source>, node: Op
     volume::store(state, volume);
 }
 
+/// Refills a volume from a backup, on `node` or else at its next attachment.
 pub(crate) fn from_backup(
     state: &mut State,
     mut volume: Volume,

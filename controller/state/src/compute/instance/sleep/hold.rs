@@ -10,7 +10,8 @@ use crate::cluster::operation::moves;
 use crate::compute::instance::{self, Instance, power};
 use crate::{Command, Outcome, Refusal, State};
 
-/// A host saves a whole class at once, which takes minutes on a slow disk.
+/// A held instance that is still awake after this time is stopped. A host may have to save a whole
+/// class at once, which takes minutes on a slow disk.
 pub const SAVE_MS: u64 = 15 * 60_000;
 
 enum Step {
@@ -21,6 +22,7 @@ enum Step {
 }
 
 impl Instance {
+    /// Returns whether a hard limit holds it. Its host may not have put it to sleep yet.
     pub fn is_held_asleep(&self) -> bool {
         self.sleep
             .as_ref()
@@ -28,6 +30,7 @@ impl Instance {
     }
 }
 
+/// Returns whether the instance can be held asleep instead of being stopped.
 pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
     let can_be_saved = || {
         !instance.is_paused()
@@ -37,6 +40,7 @@ pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
     instance.is_up() && (instance.is_asleep() || instance.is_held_asleep() || can_be_saved())
 }
 
+/// Ends the instance's billed run, asks it to sleep, and remembers what it does after the hold.
 pub(crate) fn begin(state: &mut State, mut instance: Instance) {
     if instance.is_held_asleep() {
         return;
