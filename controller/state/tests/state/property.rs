@@ -501,7 +501,7 @@ fn command() -> impl Strategy<Value = Command> {
             let (index, hash) = (n * 1_000, [hash; 32]);
             Command::CheckStateHash(CheckStateHash { index, hash })
         }),
-        3 => tenancy(),
+        9 => tenancy(),
         3 => snapshots(),
         3 => images(),
         2 => (instance(), size, disk).prop_map(|(id, size, disk)| fixture::resize(id, size, disk)),
