@@ -204,9 +204,8 @@ fn observed(reported: &ObservedInstance, version: u32) -> Result<Observed, Statu
         reason: cut(&reported.reason, REASON_BYTES_MAX),
         found_dead: reported.found_dead,
         reboot_count: reported.reboot_count,
-        failed_generation: Some(reported.failed_generation).filter(|generation| {
-            *generation > 0 && version >= nube_state::cluster::version::CONTINUITY
-        }),
+        failed_generation: Some(reported.failed_generation)
+            .filter(|generation| *generation > 0 && version >= nube_state::cluster::version::V2),
     })
 }
 

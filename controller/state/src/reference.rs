@@ -115,7 +115,7 @@ pub(crate) fn check_unused<'a>(
     let deleted = deleted.into();
     let (kind, _) = deleted.target;
     let is_disk = matches!(kind, Kind::Instance | Kind::Volume);
-    if is_disk && version::current(state) < version::CONTINUITY {
+    if is_disk && version::current(state) < version::V2 {
         return Ok(());
     }
     // From cluster version 2, other projects cannot block the delete of an image, but pay for it.

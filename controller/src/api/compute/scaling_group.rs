@@ -165,7 +165,7 @@ fn template(
         // Version 0.2.0 accepts this field and ignores it.
         public_address: options
             .public_address
-            .filter(|_| version::current(state) >= version::TOOLS),
+            .filter(|_| version::current(state) >= version::V2),
         new_volumes: launch.new_volumes.unwrap_or_default(),
         root_disk_labels: field::labels("template.root_disk_labels", &request.root_disk_labels)?,
         port_labels: field::labels("template.port_labels", &request.port_labels)?,

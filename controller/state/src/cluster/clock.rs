@@ -24,7 +24,7 @@ pub(crate) fn advance(state: &mut State, to: TimestampMs) {
     let before = state.time;
     state.time = before.max(to);
     if to.since_ms(before) > GAP_MS_MAX
-        && version::current(state) >= version::CONTINUITY
+        && version::current(state) >= version::V2
         && unconfirmed_since(state).is_none()
     {
         books::update(state, |books| books.unconfirmed_since = Some(before));

@@ -446,7 +446,7 @@ pub(crate) fn set_drained(
 ) -> Result<Outcome, Refusal> {
     // A removed host may still count as reachable. Only its drain keeps new instances away.
     let is_removed = state.nodes.get(&node).is_some_and(|node| node.trust.gone);
-    if is_removed && !drained && version::current(state) >= version::CONTINUITY {
+    if is_removed && !drained && version::current(state) >= version::V2 {
         return Err(resource::absent::<Node>(&node));
     }
     let index = state.index;

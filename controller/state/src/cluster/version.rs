@@ -36,17 +36,14 @@ pub const SESSIONS: u32 = 1;
 pub const BILLING: u32 = 1;
 /// The version that enables [`crate::compute::hardware`].
 pub const HARDWARE: u32 = 2;
-/// The version of the rules that carry an instance through a move, a backup, a restore, a wrong
-/// clock or the withdrawal of its image.
-pub const CONTINUITY: u32 = 2;
 /// The version of the rules that count everything a tenant uses, and of the newer invoice rules.
 pub const ACCOUNTING: u32 = 2;
 /// The version that enables [`crate::network::uplink`].
 pub const UPLINK: u32 = 2;
-/// The version that enables what AWS tools need.
-pub const TOOLS: u32 = 2;
 /// The version that enables [`crate::compute::instance::sleep`].
 pub const SLEEP: u32 = 2;
+/// The version of the other commands and rules that are new in 0.3.0.
+pub const V2: u32 = 2;
 /// The version of the commands and rules that are new in 0.4.0.
 pub const V3: u32 = 3;
 
@@ -85,9 +82,9 @@ fn needed_by_fields(command: &Command) -> u32 {
         Command::Labeled(labeled) => needed(&labeled.command),
         _ if has_hardware(command) => HARDWARE,
         _ if has_uplink(command) => UPLINK,
-        _ if is_for_tools(command) => TOOLS,
+        _ if is_for_tools(command) => V2,
         _ if has_sleep(command) => SLEEP,
-        _ if takes_all_disks(command) => CONTINUITY,
+        _ if takes_all_disks(command) => V2,
         _ if has_accounting(command) => ACCOUNTING,
         Command::LaunchInstances(launch) if launch.options.is_some() => 1,
         Command::LaunchInstances(launch) if launch.labels.len() > LABELS_MAX => 1,
@@ -119,7 +116,7 @@ fn needed_by_fields(command: &Command) -> u32 {
                 .iter()
                 .any(|observed| observed.failed_generation.is_some()) =>
         {
-            CONTINUITY
+            V2
         }
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);
@@ -302,7 +299,7 @@ pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<
     {
         cluster.version = Some(command.version);
         crate::billing::usage::meter_storage(state);
-        if command.version == TOOLS {
+        if command.version == V2 {
             crate::storage::volume::host::review_restore(state);
         }
         if command.version == V3 {

@@ -370,9 +370,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     check_deletable(state, id)?;
     // The images of deleted clones would expire by themselves.
     let spare: Vec<_> = image::of_project(state, id)
-        .filter(|image| {
-            version::current(state) >= version::CONTINUITY && image::is_spare(state, image)
-        })
+        .filter(|image| version::current(state) >= version::V2 && image::is_spare(state, image))
         .map(|image| image.id)
         .collect();
     // Any record that counts towards the project prevents its deletion, except for those images.

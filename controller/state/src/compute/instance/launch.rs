@@ -207,8 +207,8 @@ pub(crate) fn check_size(
     has_root_volume: bool,
 ) -> Result<(Image, InstanceType), Refusal> {
     // The volume is the project's own, and its image only says how it boots.
-    let is_own_disk = has_root_volume
-        && crate::cluster::version::current(state) >= crate::cluster::version::CONTINUITY;
+    let is_own_disk =
+        has_root_volume && crate::cluster::version::current(state) >= crate::cluster::version::V2;
     let (image, size) = check_image_and_type(state, command, is_own_disk)?;
     let unchanged_type = state
         .instance_types

@@ -96,7 +96,7 @@ fn caught_up(state: &State, mut instance: Instance, observed: &Observed) -> Inst
     let is_restored = state
         .cluster
         .is_some_and(|cluster| cluster.restored_at.is_some());
-    if is_restored && version::current(state) >= version::CONTINUITY {
+    if is_restored && version::current(state) >= version::V2 {
         instance.epoch = instance.epoch.max(observed.epoch);
     }
     instance

@@ -83,7 +83,7 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
     instance.take_next_type();
     instance.desired = DesiredState::Running;
     instance.keep_after_shutdown(state.time);
-    instance.started_at = (version::current(state) >= version::TOOLS).then_some(state.time);
+    instance.started_at = (version::current(state) >= version::V2).then_some(state.time);
     instance.generation += 1;
     instance.force = false;
     instance.stage = InstanceStage::None;

@@ -203,7 +203,7 @@ fn update_load_balancers(state: &mut State, before: Option<&Instance>, instance:
     // After a live move, the same process goes on serving.
     let has_moved_live = before.is_some_and(|before| before.node != instance.node)
         && instance.state == InstanceState::Running
-        && crate::cluster::version::current(state) >= crate::cluster::version::CONTINUITY;
+        && crate::cluster::version::current(state) >= crate::cluster::version::V2;
     if before.is_some_and(|before| before.epoch != instance.epoch) && !has_moved_live {
         load_balancer::forget_of_instance(state, instance.network, instance.id);
     }

@@ -37,7 +37,7 @@ impl State {
             .instances
             .get(&id)
             .and_then(|instance| instance.scaling_group);
-        if let Some(group) = group.filter(|_| version::current(self) >= version::CONTINUITY) {
+        if let Some(group) = group.filter(|_| version::current(self) >= version::V2) {
             let now = Some(self.time);
             self.group_members
                 .update(&(group, id), |member| member.moved_at = now);

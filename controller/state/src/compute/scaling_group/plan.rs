@@ -222,7 +222,7 @@ fn classify<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Clas
     let policy = group.policy;
     let has_elapsed = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
     let mut failed = None;
-    let moving: BTreeSet<InstanceId> = match version::current(state) >= version::CONTINUITY {
+    let moving: BTreeSet<InstanceId> = match version::current(state) >= version::V2 {
         true => moves::under_way(state).map(|(id, _)| id).collect(),
         false => BTreeSet::new(),
     };

@@ -30,7 +30,7 @@ pub(crate) fn report(state: &mut State, command: &ReportTargetHealth) -> Result<
     }
     // The host may have sent this before it learned that a VM is its own now.
     let arriving: BTreeSet<InstanceId> = moves::under_way(state)
-        .filter(|(_, to)| *to == command.node && version::current(state) >= version::CONTINUITY)
+        .filter(|(_, to)| *to == command.node && version::current(state) >= version::V2)
         .map(|(id, _)| id)
         .collect();
     for key in verdicts_on(state, command) {

@@ -166,7 +166,7 @@ pub fn unused(state: &State, origin: Origin) -> Option<&Volume> {
     let volume = state
         .volumes
         .get(&id)
-        .filter(|_| crate::cluster::version::current(state) >= crate::cluster::version::TOOLS);
+        .filter(|_| crate::cluster::version::current(state) >= crate::cluster::version::V2);
     volume.filter(|volume| {
         volume.writer == 0
             && !volume.is_filled

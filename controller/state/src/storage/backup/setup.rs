@@ -51,7 +51,7 @@ pub(super) fn instance_of(state: &State, origin: Origin) -> Option<&Instance> {
         }
     };
     let instance = state.instances.get(&id);
-    instance.filter(|_| version::current(state) >= version::CONTINUITY)
+    instance.filter(|_| version::current(state) >= version::V2)
 }
 
 /// Returns the volumes other than the root disk that stay attached, in the order of their slots.

@@ -128,8 +128,7 @@ impl Guest<'_> {
             Some(Content::Block) => "is a VM's block device, which a container cannot mount",
             Some(Content::Filesystem) => "is a container's file system, which a VM cannot use",
             Some(Content::ContainerRoot)
-                if content == Content::Filesystem
-                    && version::current(state) >= version::CONTINUITY =>
+                if content == Content::Filesystem && version::current(state) >= version::V2 =>
             {
                 // An older agent would let the container change the layout that hosts rely on, and
                 // a replacement may be on such a host.

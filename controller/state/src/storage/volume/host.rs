@@ -146,7 +146,7 @@ pub(crate) fn review_restore(state: &mut State) {
     let is_restored = state
         .cluster
         .is_some_and(|cluster| cluster.restored_at.is_some());
-    if !is_restored || version::current(state) < version::TOOLS {
+    if !is_restored || version::current(state) < version::V2 {
         return;
     }
     let volumes = state.volumes.iter();

@@ -94,7 +94,7 @@ fn the_commands_of_a_restore_are_recorded() {
     ];
     record("restore", &commands);
     for command in &commands[1..] {
-        assert_eq!(version::needed(command), version::CONTINUITY);
+        assert_eq!(version::needed(command), version::V2);
     }
 }
 

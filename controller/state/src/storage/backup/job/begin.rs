@@ -130,9 +130,7 @@ fn plan(
     }
     if disk.content.is_none() {
         let why = match state.cluster.and_then(|cluster| cluster.restored_at) {
-            Some(_)
-                if crate::cluster::version::current(state) >= crate::cluster::version::TOOLS =>
-            {
+            Some(_) if crate::cluster::version::current(state) >= crate::cluster::version::V2 => {
                 "has no data yet, or got it after the cluster's backup; attach it first"
             }
             _ => "has no data yet; attach it first",

@@ -42,7 +42,7 @@ impl TestCluster {
 
 #[test]
 fn a_member_outlasts_a_cold_move_and_then_has_the_grace_time() {
-    let (mut cluster, id) = moving(version::CONTINUITY, true);
+    let (mut cluster, id) = moving(version::V2, true);
     let (members, grace_s) = (cluster.members(), cluster.group().policy.grace_s);
     cluster.observe(id, InstanceState::Stopped);
     for seconds in [1, 3_600] {
@@ -61,7 +61,7 @@ fn a_member_outlasts_a_cold_move_and_then_has_the_grace_time() {
 
 #[test]
 fn an_earlier_version_replaces_a_member_that_a_move_stops() {
-    let (mut cluster, _) = moving(version::CONTINUITY - 1, true);
+    let (mut cluster, _) = moving(version::V2 - 1, true);
     cluster.step_after(1);
     assert_eq!(cluster.members().len(), 3);
 }
@@ -75,7 +75,7 @@ fn a_target_stays_in_service_through_a_live_move() {
             .iter()
             .any(|target| target.instance == id && target.takes_new)
     };
-    let (mut cluster, id) = moving(version::CONTINUITY, false);
+    let (mut cluster, id) = moving(version::V2, false);
     cluster.done(finished(TO, Task::Receive));
     assert!(serves(&cluster, id));
     cluster.done(net::health(TO, Vec::new()));
@@ -84,7 +84,7 @@ fn a_target_stays_in_service_through_a_live_move() {
     cluster.done(net::health(TO, vec![net::verdict(FRONT.0, id, 2, false)]));
     assert!(!serves(&cluster, id));
 
-    let (mut cluster, id) = moving(version::CONTINUITY - 1, false);
+    let (mut cluster, id) = moving(version::V2 - 1, false);
     cluster.done(finished(TO, Task::Receive));
     assert!(!serves(&cluster, id));
 }
