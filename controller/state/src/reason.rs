@@ -69,6 +69,14 @@ reasons! {
 }
 
 impl Reason<'_> {
+    /// Returns whether a limit of the instance's project has stopped it.
+    pub fn is_limit(self) -> bool {
+        matches!(
+            self,
+            Self::SpendingLimit | Self::Suspended | Self::ProjectEnded
+        )
+    }
+
     /// The text of an event for a caller who may not see the names of hosts.
     pub fn without_hosts(self) -> String {
         match self {

@@ -8,6 +8,7 @@ use nube_state::cluster::version;
 use nube_state::compute::instance::behavior::Behavior;
 use nube_state::compute::instance::keys::{self, KeyState};
 use nube_state::compute::instance::sleep::{Request, Sleep};
+use nube_state::identity::child::{self, Child};
 use nube_state::storage::{restore, snapshot};
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
@@ -121,9 +122,12 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                 "its host was lost, and its restore has ended early; `cloudctl restore {name}` tries again"
             )
         }
-        Reason::Suspended | Reason::SpendingLimit => {
+        reason if reason.is_limit() => {
+            let child = child::get(state, instance.project);
             if state::billing::account::suspension::reason(state, instance.project).is_some() {
                 Reason::Suspended.to_string()
+            } else if child.is_some_and(Child::has_ended) {
+                Reason::ProjectEnded.to_string()
             } else if budget::in_force(state, instance.project) >= Some(budget::Action::Refuse) {
                 Reason::SpendingLimit.to_string()
             } else {

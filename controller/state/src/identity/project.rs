@@ -327,6 +327,11 @@ pub(crate) fn set_isolation(
     command: &SetProjectIsolation,
 ) -> Result<Outcome, Refusal> {
     let mut changed = find(state, command.project)?.clone();
+    // The parent's next change would overwrite it.
+    if command.binding && child::parent_of(state, command.project).is_some() {
+        let rule = "a child project is bound by its parent's minimum; set it on the parent";
+        return Err(Refusal::invalid("project", rule));
+    }
     let min = Some(command.min).filter(|min| *min != Isolation::None);
     match command.binding {
         true => changed.isolation_min_binding = min,

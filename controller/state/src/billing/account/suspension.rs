@@ -6,6 +6,7 @@ use nube_types::ProjectId;
 use crate::billing::budget;
 use crate::command::Command;
 use crate::compute::launch_template;
+use crate::identity::child;
 use crate::network::{nat_gateway, prefix_list};
 use crate::outcome::Refusal;
 use crate::state::State;
@@ -56,6 +57,7 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         | DeleteWebhook(..)
         | ReleaseAddress(..)
         | UnexposePort(..)
+        | UnpublishName(..)
         | ChangeNatGateway(_, _, nat_gateway::Change::Delete)
         | ChangePrefixList(_, _, prefix_list::Change::Delete)
         | ChangeTemplate(_, _, launch_template::Change::Delete) => true,
@@ -90,6 +92,13 @@ fn is_allowed(state: &State, command: &Command) -> bool {
 
         OfferImage(offer) => !offer.offered,
         SetBackupSchedule(schedule) => schedule.plan.is_none(),
+        SetSeatPeople(project, people) => {
+            let seat = child::get(state, *project).and_then(|child| child.seat.as_ref());
+            let seated = seat.map_or(&[][..], |seat| &seat.people);
+            people
+                .iter()
+                .all(|person| seated.iter().any(|old| old.email == person.email))
+        }
         // An admin may have to hand over to another member before leaving.
         SetRole(change) => {
             let principal = state.principals.get(&change.principal);

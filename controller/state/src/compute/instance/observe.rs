@@ -138,10 +138,7 @@ fn observe_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
         InstanceState::Stopped | InstanceState::Deleted => {
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
-            if !matches!(
-                Reason::parse(&instance.reason),
-                Reason::SpendingLimit | Reason::Suspended
-            ) {
+            if !Reason::parse(&instance.reason).is_limit() {
                 instance.reason.clear();
             }
         }

@@ -99,14 +99,13 @@ fn is_down(instance: &Instance) -> bool {
         )
 }
 
-/// Returns whether a suspension or a spending limit has stopped it. The template is not to blame.
+/// Returns whether a limit of its project has stopped it. The template is not to blame.
 pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
     let reason = state
         .instances
         .get(&id)
         .map(|instance| Reason::parse(&instance.reason));
-    version::current(state) >= version::ACCOUNTING
-        && matches!(reason, Some(Reason::SpendingLimit | Reason::Suspended))
+    version::current(state) >= version::ACCOUNTING && reason.is_some_and(Reason::is_limit)
 }
 
 /// Returns whether the member waits for the end of a limit that has stopped it.

@@ -3,7 +3,7 @@
 mod hold;
 
 use nube_billing::statement::Charge;
-use nube_state::billing::account::AddCredit;
+use nube_state::billing::account::{AddCredit, suspension};
 use nube_state::billing::budget::{self, Action};
 use nube_state::command::LaunchInstances;
 use nube_state::identity::child::limits::Limits;
@@ -13,7 +13,7 @@ use nube_state::identity::invitation::Invite;
 use nube_state::identity::person::login::{Claims, LogIn, Proof};
 use nube_state::site::mail::{MailId, Topic};
 use nube_state::storage::image::OfferImage;
-use nube_state::{AccessRole, Command, DesiredState, InstanceState, Isolation, Quota};
+use nube_state::{AccessRole, Command, DesiredState, InstanceState, Isolation, Quota, Reason};
 use nube_types::sleep::Policy;
 use nube_types::{InstanceId, NetworkId, ProjectId};
 
@@ -205,7 +205,16 @@ fn a_child_follows_its_parents_admins_isolation_and_suspension() {
             .isolation(),
         Isolation::Hardware
     );
+    cluster.refuses(
+        fixture::isolation(FIRST, Isolation::None, true),
+        "on the parent",
+    );
+    cluster.done(seat_ann());
     cluster.done(Command::SuspendProject(PROJECT, Some("unpaid".to_owned())));
+    let unseat = Command::SetSeatPeople(FIRST, Vec::new());
+    assert!(suspension::check(&cluster.state, PROJECT, &unseat).is_ok());
+    cluster.done(unseat);
+    assert!(suspension::check(&cluster.state, PROJECT, &seat_ann()).is_err());
     assert_eq!(cluster.instance(VM).desired, DesiredState::Stopped);
     cluster.refuses(launch(SECOND, InstanceId(2), UNIT), "suspended");
 }
@@ -316,6 +325,8 @@ fn a_child_is_warned_stopped_and_deleted_unless_it_is_extended() {
     cluster.at(2);
     cluster.enforce();
     cluster.see(VM, InstanceState::Stopped);
+    // A scaling group keeps a member only for such a reason.
+    assert!(Reason::parse(&cluster.instance(VM).reason).is_limit());
     cluster.refuses(launch(FIRST, InstanceId(2), UNIT), "has ended");
     cluster.done(update(ending(5)));
     assert_eq!(budget::in_force(&cluster.state, FIRST), None);
