@@ -11,7 +11,7 @@ use nube_types::{Kind, Labels, label};
 
 use super::App;
 use super::compute::instance;
-use super::compute::selection::Selection;
+use super::compute::selection::{Pairs, Selection};
 use crate::output::table::Table;
 
 /// Show, set or remove the labels of a resource.
@@ -39,8 +39,8 @@ pub struct Label {
     #[arg(long, value_name = "REVISION", requires = "edits")]
     pub if_revision: Option<u64>,
     /// Instead of NAME: change all instances that carry this label; repeat for several.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse, conflicts_with = "if_revision")]
-    pub labels: Vec<Labels>,
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse_pairs, conflicts_with = "if_revision")]
+    pub labels: Vec<Pairs>,
 }
 
 /// The API's spelling, as in `ssh_key`, is accepted too.

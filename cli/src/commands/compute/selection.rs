@@ -10,7 +10,7 @@ use nube_types::{Labels, label};
 use crate::complete;
 
 /// The keys and values of one `--label`.
-type Pairs = Vec<(String, String)>;
+pub type Pairs = Vec<(String, String)>;
 
 // A doc comment here would replace the command's help in clap.
 #[derive(Debug, Args)]
