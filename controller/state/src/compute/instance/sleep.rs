@@ -61,6 +61,9 @@ pub struct Sleep {
     /// A hard limit holds the instance asleep. This is the request that follows its release.
     #[n(6)]
     after_hold: Option<Request>,
+    /// The sum of its finished wakes during that hold. It is `None` until it has slept in the hold.
+    #[n(7)]
+    held_awake_ms: Option<u64>,
 }
 
 impl Sleep {
@@ -290,6 +293,11 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
         sleep.pending.take_if(|pending| *pending <= entry.request);
         if sleep.pending.is_none() && !entry.is_asleep && !entry.is_brief {
             sleep.request = Request::Wake;
+        }
+        if has_toggled && entry.is_asleep && sleep.after_hold.is_some() {
+            let awake_ms = at_ms.saturating_sub(sleep.last.at_ms);
+            let sum_ms = sleep.held_awake_ms.map(|sum_ms| sum_ms + awake_ms);
+            sleep.held_awake_ms = sum_ms.or(Some(0));
         }
         sleep.last = Entry {
             at_ms: if has_toggled {

@@ -11,7 +11,8 @@ use crate::compute::instance::{self, Instance, power};
 use crate::{Command, Outcome, Refusal, State};
 
 /// A held instance that is still awake after this time is stopped. A host may have to save a whole
-/// class at once, which takes minutes on a slow disk.
+/// class at once, which takes minutes on a slow disk. The brief wakes for changes of its keys, discs
+/// and volumes are added up, or they would be free compute without an end.
 pub const SAVE_MS: u64 = 15 * 60_000;
 
 enum Step {
@@ -52,6 +53,7 @@ pub(crate) fn begin(state: &mut State, mut instance: Instance) {
         Request::Wake if sleeps_when_idle => Request::Sleep,
         request => request,
     });
+    sleep.held_awake_ms = sleep.last.is_asleep.then_some(0);
     sleep.ask(Request::SleepUntilWoken, state.time);
     instance::store(state, instance);
 }
@@ -83,8 +85,9 @@ fn due_step(state: &State, instance: &Instance) -> Option<Step> {
         .get(&instance.node)
         .filter(|node| node.reachable)?;
     let asked_at = TimestampMs(sleep.pending.unwrap_or(0).max(sleep.last.at_ms));
+    let awake_ms = state.time.since_ms(asked_at.max(node.reachable_since));
     let is_overdue = is_awake
-        && state.time.since_ms(asked_at.max(node.reachable_since)) > SAVE_MS
+        && awake_ms + sleep.held_awake_ms.unwrap_or(0) > SAVE_MS
         && moves::of_instance(state, instance.id).is_none();
     if has_failed || is_overdue {
         return Some(Step::Stop);
@@ -120,6 +123,7 @@ pub(crate) fn review(state: &mut State, id: InstanceId) -> Result<Outcome, Refus
 fn release(state: &mut State, mut instance: Instance) {
     let sleep = instance.sleep.get_or_insert_default();
     let request = sleep.after_hold.take().unwrap_or_default();
+    sleep.held_awake_ms = None;
     sleep.ask(request, state.time);
     if instance.is_up() && !instance.is_asleep() {
         super::continue_run(state, &mut instance, state.time);

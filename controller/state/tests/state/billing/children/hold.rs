@@ -91,6 +91,20 @@ fn one_that_has_woken_sleeps_again() {
 }
 
 #[test]
+fn its_wakes_add_up_until_it_stops() {
+    let mut cluster = at_the_limit();
+    journal(&mut cluster, true, "");
+    for expected in [DesiredState::Running, DesiredState::Stopped] {
+        journal(&mut cluster, false, "");
+        cluster.enforce();
+        cluster.pass(hold::SAVE_MS * 2 / 3);
+        cluster.enforce();
+        assert_eq!(cluster.instance(VM).desired, expected);
+        journal(&mut cluster, true, "");
+    }
+}
+
+#[test]
 fn one_that_cannot_be_saved_stops() {
     let failures: [fn(&mut TestCluster); 2] = [
         |cluster| journal(cluster, false, "the disk is full"),
