@@ -129,7 +129,7 @@ pub fn aliases(spec: &NetworkSpec) -> BTreeMap<Ipv4Addr, u16> {
     guests.into_iter().map(number).collect()
 }
 
-/// Returns the ranges from which security groups allow TCP to a target.
+/// Returns the ranges from which security groups and the network's ACL allow TCP to a target.
 fn allowed_ranges(spec: &NetworkSpec, target: &Target<'_>) -> Vec<IpPrefix> {
     let (groups, port) = target.guard;
     let ranges =
@@ -138,6 +138,10 @@ fn allowed_ranges(spec: &NetworkSpec, target: &Target<'_>) -> Vec<IpPrefix> {
             Peer::Group(_) => None,
         });
     let mut ranges = Vec::from_iter(BTreeSet::from_iter(ranges));
+    // The ACL's own rules see only the proxy's connection, which is IPv4 for every client.
+    for (_, is_ipv6) in &spec.outside.denied {
+        ranges.retain(|range| range.address().is_ipv6() != *is_ipv6);
+    }
     // The widest ranges are the last to be cut off at the limit.
     ranges.sort_by_key(|range| range.length());
     ranges

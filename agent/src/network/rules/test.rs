@@ -12,6 +12,8 @@ use super::super::spec::{
 };
 use super::Policy;
 use crate::guest::PortSpec;
+use crate::network::published::Served;
+use crate::network::spec::outside::Proxied;
 use crate::network::tenant::tap_name;
 use crate::network::update::Installed;
 
@@ -176,4 +178,33 @@ fn a_plan_has_a_way_to_each_port() {
         made.routes.get(&(Ipv4Addr::new(10, 0, 0, 11).into(), 32)),
         Some(&far)
     );
+}
+
+#[test]
+fn the_acl_decides_which_family_of_clients_a_name_lets_in() {
+    let ranges = ["0.0.0.0/0", "::/0"].map(|text| text.parse().expect("a range"));
+    let mut spec = spec();
+    let rules = spec.groups.get_mut(&GROUP).expect("a group");
+    *rules = Vec::from_iter(ranges.map(|range| RuleSpec {
+        peer: Peer::Range(range),
+        ..rules[0].clone()
+    }));
+    spec.outside.ways.proxy = Some(OWN);
+    spec.outside.names = vec![Proxied {
+        name: "web.example.org".to_owned(),
+        target: ElasticTarget::Instance(ONE),
+        port: 80,
+        is_down: false,
+        is_secure: false,
+        certificate_version: 0,
+    }];
+    for (denied, expected) in [(vec![], &ranges[..]), (vec![(false, true)], &ranges[..1])] {
+        spec.outside.denied = denied;
+        let mut served = Served::default();
+        served.update(&spec, Some(OWN), Ipv4Addr::new(169, 254, 64, 1));
+        assert_eq!(
+            served.sites["web.example.org"].backends[0].allowed,
+            expected
+        );
+    }
 }

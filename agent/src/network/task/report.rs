@@ -77,7 +77,12 @@ impl Task {
     /// Passes the sites on to the proxy, once their routes and rules exist.
     pub(super) fn report_sites(&mut self) {
         let specs = self.desired.specs();
-        self.proxied.retain(|number| specs.contains_key(&number));
+        let own = self.parts.hosts.own();
+        // A stopped instance keeps its network's spec on this host, and nothing updates its sites.
+        self.proxied.retain(|number| {
+            let spec = specs.get(&number);
+            spec.is_some_and(|spec| spec.outside.ways.proxy == own)
+        });
         let sites = &self.proxied.sites;
         self.parts.sites.send_if_modified(|reported| {
             let before = reported.replace(sites.clone());
