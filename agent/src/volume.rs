@@ -314,6 +314,14 @@ impl Volumes {
         crate::host::name_unnamed(file, &self.file(id))
     }
 
+    /// Makes a file of [`Self::scratch`] the volume, in place of any earlier contents.
+    pub fn replace_with_scratch(&self, id: VolumeId, file: &File) -> io::Result<()> {
+        let path = self.path(id, "part");
+        unless_absent(fs::remove_file(&path))?;
+        crate::host::name_unnamed(file, &path)?;
+        self.keep(id)
+    }
+
     /// Returns whether a local volume's file has contents that a refill has to replace.
     pub fn is_outdated(&self, spec: &VolumeSpec) -> io::Result<bool> {
         Ok(spec.refill.is_some() && spec.refill != read_json(&self.path(spec.id, "refill"))?)

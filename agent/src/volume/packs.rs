@@ -122,12 +122,14 @@ async fn read_index_once(sources: &dyn Sources, file: &Blob) -> io::Result<Backu
     BackupIndex::decode(&bytes[..]).map_err(|_| damaged("its index is malformed"))
 }
 
-/// Writes a backup to a disk that reads as zeros.
-pub async fn restore(sources: &dyn Sources, index: &Blob, disk: &Arc<File>) -> io::Result<()> {
-    write_packs(sources, read_index(sources, index).await?.packs, disk).await
+/// Returns the most space that a backup's data takes on a disk.
+pub fn data_bytes(index: &BackupIndex) -> u64 {
+    let chunks = index.packs.iter().flat_map(|pack| &pack.chunks);
+    let chunk_count: usize = chunks.map(|chunk| chunk.positions.len()).sum();
+    (chunk_count * CHUNK_BYTES) as u64
 }
 
-/// Writes each chunk of the packs at its positions, after checking it.
+/// Writes each chunk of the packs at its positions, after checking it. The disk must read as zeros.
 pub async fn write_packs(
     sources: &dyn Sources,
     packs: Vec<BackupPack>,

@@ -148,6 +148,13 @@ impl LocalDriver {
             }
             self.await_write_back(volume.id).await?;
         }
+        // A stopped instance may have been restored since its last start.
+        if let Some(spec) = &move_spec.guest {
+            let directory = self.host.directory(spec.instance);
+            if let Some(before) = directory.read()? {
+                super::prepare::restore_variables(&directory, &before, spec)?;
+            }
+        }
         let open = |path| match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             file => file.map(Some),

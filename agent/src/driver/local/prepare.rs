@@ -43,15 +43,8 @@ impl LocalDriver {
         }
         if let Some(before) = &before {
             self.check_change(&slot, before, &record)?;
-            // A disk without variables of its own, such as a snapshot of 0.2.0, keeps the VM's.
-            if before.spec.epoch != spec.epoch && !spec.uefi_variables.is_empty() {
-                unless_absent(std::fs::remove_file(directory.uefi_variables()))
-                    .map_err(|error| DriverError::host("remove UEFI variables", error))?;
-            }
-            if before.spec.epoch != spec.epoch {
-                restore_tpm(&directory, spec)
-                    .map_err(|error| DriverError::host("restore TPM", error))?;
-            }
+            restore_variables(&directory, before, spec)
+                .map_err(|error| DriverError::host("restore UEFI variables and TPM", error))?;
             // Only the old record names the old port, so remove the port first.
             if before.spec.port != spec.port {
                 slot.provisioned = None;
@@ -144,8 +137,20 @@ impl LocalDriver {
     }
 }
 
-/// Gives the TPM the state that was saved with the disk's backup, which the disk's keys may need.
-fn restore_tpm(directory: &Directory, spec: &GuestSpec) -> std::io::Result<()> {
+/// Gives a new placement the UEFI variables and the TPM state that were saved with its disk, which
+/// the disk's keys may need.
+pub(super) fn restore_variables(
+    directory: &Directory,
+    before: &Record,
+    spec: &GuestSpec,
+) -> std::io::Result<()> {
+    if before.spec.epoch == spec.epoch {
+        return Ok(());
+    }
+    // A disk without variables of its own, such as a snapshot of 0.2.0, keeps the VM's.
+    if !spec.uefi_variables.is_empty() {
+        unless_absent(std::fs::remove_file(directory.uefi_variables()))?;
+    }
     match &spec.tpm {
         Some(saved) if spec.backup_index.is_some() && !saved.state.is_empty() => {
             tpm::write(directory, &saved.state)

@@ -13,7 +13,7 @@ use crate::error::{DriverError, fault};
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host;
 use crate::runtime::qemu::overlay;
-use crate::volume::changes::{CHUNK_BYTES, Tracking};
+use crate::volume::changes::Tracking;
 use crate::volume::{DiskId, Sources, packs};
 
 const STEP: &str = "restore disk";
@@ -36,11 +36,7 @@ impl LocalDriver {
         let directory = self.host.directory(spec.instance);
         let restoring = async {
             let mut index = packs::read_index(sources, &Blob { sha256, size_bytes }).await?;
-            let chunks = index.packs.iter().flat_map(|pack| &pack.chunks);
-            let chunk_count: usize = chunks.map(|chunk| chunk.positions.len()).sum();
-            self.host
-                .volumes
-                .check_space((chunk_count * CHUNK_BYTES) as u64)?;
+            self.host.volumes.check_space(packs::data_bytes(&index))?;
 
             directory.create()?;
             let mut file = host::unnamed_file(directory.path())?;
@@ -75,6 +71,8 @@ impl LocalDriver {
         disk: DiskId,
     ) -> Result<(), DriverError> {
         let volumes = &self.host.volumes;
+        // An encrypted disk needs its TPM's state, which is discarded with its instance.
+        self.note_variables_of(disk, id);
         match disk {
             DiskId::Own(..) if volumes.file(id).exists() => Ok(()),
             DiskId::Own(instance, _) => {

@@ -5,6 +5,7 @@ use nube_types::{InstanceId, VolumeId};
 
 use super::LocalDriver;
 use crate::error::{DriverError, fault};
+use crate::host::unless_absent;
 use crate::runtime::qemu::{tpm, uefi};
 use crate::sandbox::record::Directory;
 use crate::volume::DiskId;
@@ -51,18 +52,38 @@ impl LocalDriver {
     /// Reads a root volume's variables for the next report. Call it before its instance loses the
     /// volume or its files. A failure must not keep either from happening.
     pub(super) fn note_variables(&self, id: VolumeId) {
+        self.note_variables_of(DiskId::Volume(id), id);
+    }
+
+    /// Reads a disk's variables for the next report about the volume `id`.
+    pub(super) fn note_variables_of(&self, disk: DiskId, id: VolumeId) {
         let note = |read: Result<Vec<u8>, DriverError>, set: fn(&mut Facts, Vec<u8>)| match read {
             Ok(bytes) if bytes.is_empty() => {}
             Ok(bytes) => self.host.volumes.note(id, |facts| set(facts, bytes)),
             Err(error) => tracing::warn!(volume = %id, %error, "a boot volume keeps older state"),
         };
-        let disk = DiskId::Volume(id);
         note(self.variables_of(disk), |facts, bytes| {
             facts.uefi_variables = bytes.into()
         });
         note(self.tpm_state_of(disk), |facts, bytes| {
             facts.tpm_state = bytes.into()
         });
+    }
+
+    /// Removes the variables of a root volume whose contents a backup replaces. The next start then
+    /// takes the backup's from the instance's spec, and no report overwrites those meanwhile.
+    pub(super) fn forget_variables(&self, id: VolumeId) -> Result<(), DriverError> {
+        let directory = self.directory_of(DiskId::Volume(id))?;
+        if let Some(directory) = directory.filter(|directory| directory.path().exists()) {
+            unless_absent(std::fs::remove_file(directory.uefi_variables()))
+                .and_then(|()| tpm::write(&directory, &[]))
+                .map_err(fault("remove UEFI variables and TPM state"))?;
+        }
+        self.host.volumes.note(id, |facts| {
+            facts.uefi_variables.clear();
+            facts.tpm_state.clear();
+        });
+        Ok(())
     }
 
     /// Returns what to report about a volume, after reading a root volume's state if that is due.

@@ -49,16 +49,13 @@ impl LocalDriver {
         let volumes = &self.host.volumes;
         // Wake the old and the new user, unless one sleeps with the volume already as desired.
         let mut awake = Vec::new();
-        for user in volumes
-            .holder(spec.id)
-            .map_err(fault(STEP))?
-            .iter()
-            .chain(&spec.user)
-        {
+        let holder = volumes.holder(spec.id).map_err(fault(STEP))?;
+        // The refill of an attached volume comes with a new placement, which ends the sleep.
+        let ends_sleep = spec.refill.is_some() && !spec.is_filled && holder == spec.user;
+        for user in holder.iter().chain(&spec.user) {
             let is_unchanged =
                 Saved::read(&self.host.directory(user.instance)).is_ok_and(|saved| saved.has(spec));
-            // A refill comes with a new placement, which ends the sleep.
-            if !is_unchanged && spec.refill.is_none() {
+            if !is_unchanged && !ends_sleep {
                 awake.push(self.sleepers.hold(user.instance, CHANGE).await?);
             }
         }
@@ -193,6 +190,9 @@ impl LocalDriver {
             if spec.refill.is_some() && holder.as_ref() == Some(user) {
                 self.await_off(user.instance).await;
                 self.await_write_back(id).await.map_err(fault(STEP))?;
+                if matches!(spec.source, Some(Source::Backup(_))) {
+                    self.forget_variables(id)?;
+                }
             }
             self.create_volume(spec, sources).await?;
             self.open_volume(spec, user).await.map_err(fault(STEP))?;
@@ -238,19 +238,22 @@ impl LocalDriver {
             ceph.create(spec).await.map_err(fault(STEP))?;
             File::options().read(true).write(true).open(path)
         } else {
-            let file = volumes.begin_file(spec.id);
+            // An unnamed file frees its space after a failure or an abort.
+            let file = volumes.scratch();
             file.and_then(|file| file.set_len(spec.size_mib << 20).map(|()| file))
         };
         let file = Arc::new(file.map_err(fault(STEP))?);
         self.fill(spec, sources, &file).await?;
-        host::blocking(move || file.sync_all())
+        let filled = Arc::clone(&file);
+        host::blocking(move || filled.sync_all())
             .await
             .map_err(fault(STEP))?;
         nube_failpoint::reach("volume-filled");
         let kept = if spec.is_ceph {
+            drop(file);
             ceph.set_filled(spec).await
         } else {
-            volumes.keep(spec.id).and_then(|()| {
+            volumes.replace_with_scratch(spec.id, &file).and_then(|()| {
                 spec.refill
                     .map_or(Ok(()), |refill| volumes.set_refilled(spec.id, refill))
             })
@@ -269,7 +272,17 @@ impl LocalDriver {
         let filled = match &spec.source {
             None if spec.content == VolumeContent::Block => Ok(()),
             None => host::blocking(move || disk::format(&to, &[])).await,
-            Some(Source::Backup(index)) => packs::restore(sources, index, file).await,
+            Some(Source::Backup(index)) => {
+                let index = packs::read_index(sources, index)
+                    .await
+                    .map_err(fault(STEP))?;
+                // A refill needs room for a second copy, which placement has not reserved.
+                if !spec.is_ceph {
+                    let space = self.host.volumes.check_space(packs::data_bytes(&index));
+                    space.map_err(fault(STEP))?;
+                }
+                packs::write_packs(sources, index.packs, file).await
+            }
             Some(Source::Layer(layer)) => packs::unpack_layer(sources, layer, to, bytes_max).await,
             Some(Source::Image(image)) => {
                 let files = sources

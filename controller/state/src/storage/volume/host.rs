@@ -68,7 +68,9 @@ impl VolumeResult {
     fn new_boot(&self, state: &State, volume: &Volume) -> Option<Boot> {
         let variables = self.uefi_variables.as_deref();
         let tpm = self.tpm_state.as_deref();
-        if variables.is_none() && tpm.is_none() {
+        // Until a refill has succeeded, the host may still report those of the old contents.
+        let is_outdated = volume.awaits_refill() && !self.problem.is_empty();
+        if is_outdated || (variables.is_none() && tpm.is_none()) {
             return None;
         }
         let current = hardware::boot_of_volume(volume, state.images.get(&volume.image?)?);

@@ -140,3 +140,36 @@ fn swtpm_is_sandboxed_and_a_secret_outlives_its_death() -> Result<()> {
     assert_eq!(guest.run("cat /disk/note")?, "written");
     opens(&guest)
 }
+
+/// Backs up `vm`, clears its TPM, and restores the stopped VM.
+fn restore_after_a_change(cloud: &Cloud, guest: &Guest<'_>) -> Result<()> {
+    ctl(cloud, "backup create vm --name saved")?;
+    guest.run("secret clear")?;
+    ensure!(opens(guest).is_err(), "the TPM is as before");
+    ctl(cloud, "stop vm --wait")?;
+    ctl(cloud, "restore vm --backup saved --yes").map(drop)
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_secret_opens_after_a_restore_in_place_and_a_move() -> Result<()> {
+    let cloud = &cloud(2)?;
+    let (guest, _) = with_secret(cloud)?;
+    restore_after_a_change(cloud, &guest)?;
+    foreign::move_away(cloud, "vm", &["--cold"])?;
+    ctl(cloud, "start vm --wait")?;
+    opens(&guest.next_boot()?)
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_secret_on_a_boot_volume_opens_after_a_restore_in_place() -> Result<()> {
+    let cloud = &cloud(1)?;
+    ctl(cloud, "volume create root --image signed")?;
+    foreign::launch(cloud, "vm", "--boot-volume root --os windows")?;
+    let guest = Guest::booted(cloud, "vm")?;
+    guest.run(&format!("secret seal {SECRET}"))?;
+    restore_after_a_change(cloud, &guest)?;
+    ctl(cloud, "start vm --wait")?;
+    opens(&guest.next_boot()?)
+}
