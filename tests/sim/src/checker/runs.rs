@@ -7,9 +7,10 @@ use nube_agent::host::process::Run;
 use nube_agent::session::hub::TICK_MS;
 use nube_state::cluster::operation::moves;
 use nube_state::cluster::version;
+use nube_state::identity::child;
 use nube_state::{DesiredState, Instance, InstanceState, State};
 use nube_types::limits::STOP_GRACE_MS;
-use nube_types::{InstanceId, TimestampMs};
+use nube_types::{InstanceId, ProjectId, TimestampMs};
 
 use super::hold;
 use crate::world::World;
@@ -42,14 +43,23 @@ struct Boot {
 
 /// Lost hosts, moves, spending limits and suspensions have rules of their own.
 fn follows_its_host(state: &State, instance: &Instance) -> bool {
-    let account = state.accounts.get(&instance.project);
     let node = state.nodes.get(&instance.node);
     version::current(state) >= version::ACCOUNTING
         && node.is_some_and(|node| node.reachable && !node.trust.gone)
-        && !account.is_some_and(|account| {
-            account.budget.is_some() || account.is_prepaid || account.suspension.is_some()
-        })
+        && !has_limit(state, instance.project)
         && moves::of_instance(state, instance.id).is_none()
+}
+
+/// Returns whether the project or its parent has a spending limit, an end or a suspension.
+fn has_limit(state: &State, project: ProjectId) -> bool {
+    let is_account_limited = state.accounts.get(&project).is_some_and(|account| {
+        account.budget.is_some() || account.is_prepaid || account.suspension.is_some()
+    });
+    is_account_limited
+        || child::get(state, project).is_some_and(|child| {
+            let limits = &child.limits;
+            limits.spending.is_some() || limits.ends_at.is_some() || has_limit(state, child.parent)
+        })
 }
 
 impl Runs {
