@@ -187,7 +187,7 @@ fn the_acl_decides_which_family_of_clients_a_name_lets_in() {
     let rules = spec.groups.get_mut(&GROUP).expect("a group");
     *rules = Vec::from_iter(ranges.map(|range| RuleSpec {
         peer: Peer::Range(range),
-        ..rules[0].clone()
+        ..rules[0]
     }));
     spec.outside.ways.proxy = Some(OWN);
     spec.outside.names = vec![Proxied {
