@@ -277,6 +277,21 @@ fn remove(state: &mut State, backup: &Backup) {
     released::note(state, backup.project, released::Files::Backups, bytes);
 }
 
+/// Deletes up to `count_max` of a project's backups that nothing uses, and returns their number.
+/// Repeating [`delete`] in one entry would meter a disk twice, and lose a transition.
+pub(crate) fn delete_unused(state: &mut State, project: ProjectId, count_max: usize) -> usize {
+    let unused = of_project(state, project)
+        .filter(|backup| crate::reference::check_unused(state, *backup).is_ok());
+    let batch = Vec::from_iter(unused.take(count_max).cloned());
+    for backup in &batch {
+        remove(state, backup);
+    }
+    for origin in BTreeSet::from_iter(batch.iter().map(|backup| backup.origin)) {
+        meter(state, project, origin);
+    }
+    batch.len()
+}
+
 pub(crate) fn delete(
     state: &mut State,
     project: ProjectId,

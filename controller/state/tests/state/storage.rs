@@ -12,6 +12,7 @@ use nube_billing::{Subject, UsageInterval};
 use nube_state::cluster::node::NodeUse;
 use nube_state::cluster::operation::Status;
 use nube_state::cluster::operation::moves::Task;
+use nube_state::command::CloseProject;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::DesiredState;
 use nube_state::site::mail::Topic;
@@ -326,6 +327,37 @@ fn a_shared_pack_is_billed_once_to_the_oldest_backup() {
     assert_eq!(cluster.backups(), [(2, 5)]);
     let runs = cluster.runs(BackupId(2));
     assert!(runs.iter().map(|run| run.size).eq([3, 5]));
+}
+
+#[test]
+fn closing_a_project_with_a_chain_of_backups_leaves_an_exact_bill() {
+    let mut cluster = attached();
+    for (number, reused) in [(1, &[][..]), (2, &[1]), (3, &[1, 2])] {
+        cluster.done(storage::start_backup(number));
+        cluster.all(storage::store_backup(number, reused));
+    }
+    cluster.all([
+        fixture::raise_version(3),
+        fixture::project(fixture::OTHER, "other", None),
+    ]);
+    cluster
+        .state
+        .cluster
+        .as_mut()
+        .expect("initialised")
+        .default_project = fixture::OTHER;
+    cluster.done(Command::CloseProject(CloseProject {
+        operation: OperationId(9),
+        project: PROJECT,
+        confirmed: Vec::new(),
+    }));
+    cluster.pass(1_000);
+    assert_eq!(cluster.backups(), []);
+    let state = &cluster.state;
+    let transitions = Vec::from_iter(state.transitions.iter().cloned());
+    let ledger = Vec::from_iter(state.usage.iter().cloned());
+    let verified = nube_billing::verify(&transitions, &ledger, &state.prices, state.time);
+    assert!(verified.is_clean(), "{:?}", verified.findings);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::cluster::problem;
 use crate::compute::instance::{DesiredState, Instance, power};
 use crate::identity::{child, principal, project};
 use crate::site::mail::{self, Topic};
-use crate::storage::backup::Origin;
+use crate::storage::backup::{self, Origin};
 use crate::{Outcome, Refusal, State, resource};
 
 /// Together these bound the work of a tick.
@@ -119,7 +119,9 @@ fn step(state: &mut State, mut operation: Operation, mut closure: Closure) {
     for child in Vec::from_iter(open_children.take(DELETES_PER_STEP)) {
         begin_unless_running(state, child);
     }
-    let deleted = delete_instances(state, project) + delete_other_contents(state, project);
+    let deleted = delete_instances(state, project)
+        + delete_other_contents(state, project)
+        + backup::delete_unused(state, project, DELETES_PER_STEP);
     match delete_with_people(state, project) {
         // An admin may have deleted the empty project meanwhile.
         Ok(()) | Err(Refusal::NotFound { .. }) => {

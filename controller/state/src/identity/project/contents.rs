@@ -104,8 +104,8 @@ pub(super) fn refusal(state: &State, project: ProjectId, name: &Name) -> Option<
     })
 }
 
-/// Returns the commands that delete all but the project's instances. A resource comes before those
-/// that it uses.
+/// Returns the commands that delete all but the project's instances and backups. A resource comes
+/// before those that it uses.
 pub(super) fn deletes(state: &State, project: ProjectId) -> Vec<Command> {
     let mut commands = Vec::new();
     for group in scaling_group::of_project(state, project) {
@@ -113,9 +113,6 @@ pub(super) fn deletes(state: &State, project: ProjectId) -> Vec<Command> {
     }
     for volume in volume::of_project(state, project) {
         commands.push(Command::DeleteVolume(project, volume.id));
-    }
-    for backup in backup::of_project(state, project) {
-        commands.push(Command::DeleteBackup(project, backup.id));
     }
     for snapshot in snapshot::of_project(state, project) {
         commands.push(Command::DeleteSnapshot(project, snapshot.id));
