@@ -129,14 +129,14 @@ BASELINES = {
     "ReplaceRoute": Baseline(
         f"{ROUTE} GatewayId=@gateway @nat_route",
         "table",
-        [*DESTINATIONS, f"{IPV6_DESTINATION} @ipv6_route", *TARGETS],
+        [*DESTINATIONS, f"{IPV6_DESTINATION} @dual_stack_route", *TARGETS],
         IN_ROUTES,
         repeats=True,
     ),
     "DeleteRoute": Baseline(
         f"{ROUTE} @route",
         "table",
-        [*DESTINATIONS, f"{IPV6_DESTINATION} -@route @ipv6_route"],
+        [*DESTINATIONS, f"{IPV6_DESTINATION} -@route @dual_stack_route"],
         IN_ROUTES,
         then="length(Routes) == `1`",
         removes=True,

@@ -104,7 +104,7 @@ RESOURCES = {
     "table": ("CreateRouteTable VpcId=@vpc", "RouteTable.RouteTableId"),
     "other_table": ("CreateRouteTable VpcId=@vpc", "RouteTable.RouteTableId"),
     "route": (f"CreateRoute {ROUTE} GatewayId=@gateway @online", ""),
-    "ipv6_route": (
+    "dual_stack_route": (
         "CreateRoute RouteTableId=@table DestinationIpv6CidrBlock=::/0 GatewayId=@gateway @online",
         "",
     ),
