@@ -187,6 +187,10 @@ impl ProjectService for Service {
             if [0, project.quota.names_max()].contains(&requested.names) {
                 wanted.names = project.quota.names;
             }
+            // A child's limit can be zero, which a client sends back and does not mean as the default.
+            let keep_zero = |current: Option<u64>| current.filter(|limit| *limit == 0);
+            wanted.addresses = wanted.addresses.or(keep_zero(project.quota.addresses));
+            wanted.image_mib = wanted.image_mib.or(keep_zero(project.quota.image_mib));
             Ok(Command::SetProjectQuota(project.id, wanted))
         };
         changed_project(&mutate(&self.context, &change, &permit, set).await?)

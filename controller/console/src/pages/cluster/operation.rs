@@ -114,6 +114,8 @@ async fn show(visit: Visit) -> Result<Page> {
     let cancel = visit
         .button(Role::Member, "Cancel", path(&operation) + "/cancel")
         .disabled_if(!is_running(&operation), "It has ended");
+    // An operator follows a closure from another project, whose events do not include it.
+    let refresh_seconds = if is_running(&operation) { 2 } else { 0 };
     Ok(Page::new(title(&operation))
         .parent("Operations", PATH)
         .status(Value::from_view(operation.summary()))
@@ -122,7 +124,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .card(result)
         .card(Card::new("Details").with(operation.details()))
         .command(Command::new("operation show").argument(&operation.id))
-        .watch(&["operation"]))
+        .watch(&["operation"])
+        .every(refresh_seconds))
 }
 
 async fn cancel_form(visit: Visit) -> Result<Form> {

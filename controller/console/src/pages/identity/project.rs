@@ -203,6 +203,8 @@ async fn quota_form(visit: Visit) -> Result<Form> {
     let field = |(name, label, flag, limit_in): Limit| {
         let current = match *limit_in(&mut project.quota.unwrap_or_default()) {
             UNLIMITED => "unlimited".to_owned(),
+            // An empty field keeps the limit. A child's can be zero where the form refuses that.
+            0 => String::new(),
             limit if is_size(name) => mib(limit),
             limit => limit.to_string(),
         };
@@ -210,7 +212,7 @@ async fn quota_form(visit: Visit) -> Result<Form> {
     };
     let command = Command::new("project quota").argument(&project.name);
     let form = Form::new(format!("Quota of {}", project.name), "Set quota", command)
-        .summary("Each limit is a number, a size or `unlimited`. Existing resources are kept.")
+        .summary("Each limit is a number, a size or `unlimited`, and an empty one stays. Existing resources are kept.")
         .parent("Projects", PATH)
         .preview(meters(&project));
     Ok(LIMITS.into_iter().map(field).fold(form, Form::field))

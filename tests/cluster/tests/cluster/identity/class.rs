@@ -68,6 +68,8 @@ fn a_teacher_runs_a_class_whose_students_stay_in_their_own_projects() -> Result<
     ann.run(&format!("child update {own} --limit 99"))?
         .refused(FORBIDDEN)?;
     ann.run("project quota --instances 9")?.refused(FORBIDDEN)?;
+    User::operator(&cloud).ok(&format!("project quota {own} --ssh-keys 3"))?;
+    ann.refused("address allocate www", EXHAUSTED, "quota")?;
     assert_eq!(
         ann.json("project show")?["limits"]["spending_nanos"],
         "9000000000"
