@@ -371,7 +371,9 @@ impl World {
             let paused = sim_agent.host.paused.contains(id);
             let executes = runs && !paused && !sim_agent.host.sleepers.is_asleep(*id);
             if paused != instance.is_paused() || instance.is_metered(state) != executes {
-                return Some(format!("{id} is shown or billed wrongly; paused: {paused}"));
+                return Some(format!(
+                    "paused: {paused}, executes: {executes}; shown or billed wrongly: {instance:?}"
+                ));
             }
         }
         let lost = runs.find(|i| !sim_agent.host.guests.contains_key(&i.id));

@@ -111,9 +111,10 @@ impl World {
         }
     }
 
-    /// Returns the mark of a change. A calm host only answers requests.
+    /// Returns the mark of a change. A calm host only answers requests and ends brief wakes.
     fn sleep_or_wake(&mut self, agent: usize, id: InstanceId) -> Option<&'static str> {
         let is_due = self.chance(60) && !self.calm;
+        let is_calm = self.calm;
         let sim_agent = &mut self.agents[agent];
         let has_leader = sim_agent.process.as_ref()?.hub.leader().is_some();
         let guest = sim_agent.host.guests.get(&id)?;
@@ -131,7 +132,9 @@ impl World {
             true => journal.heeds_traffic(sleepers.now_ms),
             false => is_able && !journal.is_full() && journal.orders.policy.after_seconds.is_some(),
         };
-        let spontaneous = (is_due && may_change).then_some(!was_asleep);
+        let is_work_over =
+            is_calm && !was_asleep && journal.last.is_brief && is_able && !journal.is_full();
+        let spontaneous = (is_work_over || (is_due && may_change)).then_some(!was_asleep);
         // A request to sleep waits for the end of the move that brings the guest.
         let sleeps = journal
             .request()
@@ -140,6 +143,7 @@ impl World {
         journal.answer(sleeps, sleepers.now_ms, |status| {
             status.is_asleep = sleeps && (is_able || was_asleep);
             status.saved_mib = 64;
+            status.is_brief &= !is_work_over;
             if status.is_asleep != sleeps {
                 status.problem.push_str("the guest is busy");
             }
