@@ -138,7 +138,9 @@ BASELINES = {
         "table",
         [*DESTINATIONS, f"{IPV6_DESTINATION} -@route @dual_stack_route"],
         IN_ROUTES,
-        then="length(Routes) == `1`",
+        # An earlier probe may have left the table's IPv4 route.
+        then="length(Routes) == `1` || (Request.DestinationIpv6CidrBlock"
+        " && length(Routes[?DestinationIpv6CidrBlock]) == `0`)",
         removes=True,
     ),
     "AssociateRouteTable": Baseline(

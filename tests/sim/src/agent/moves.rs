@@ -61,7 +61,14 @@ impl World {
             MoveStep::Receive if is_first => self.listen(agent, move_spec),
             MoveStep::Receive => self.receive_move(agent, move_spec),
             MoveStep::Finish => Ok(self.finish_move(agent, move_spec)),
-            MoveStep::Resume => Ok(self.resume_source(agent, move_spec)),
+            MoveStep::Resume => {
+                let turn = self.resume_source(agent, move_spec);
+                // The guest may sleep again.
+                if let Some(guest) = self.mover(agent, move_spec) {
+                    guest.moving.take_if(|id| *id == move_spec.id);
+                }
+                Ok(turn)
+            }
             MoveStep::Discard => Ok(self.discard(agent, move_spec)),
             MoveStep::Unspecified => Err("the step is unknown"),
         };

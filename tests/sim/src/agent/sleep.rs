@@ -143,7 +143,6 @@ impl World {
         journal.answer(sleeps, sleepers.now_ms, |status| {
             status.is_asleep = sleeps && (is_able || was_asleep);
             status.saved_mib = 64;
-            status.is_brief &= !is_work_over;
             if status.is_asleep != sleeps {
                 status.problem.push_str("the guest is busy");
             }

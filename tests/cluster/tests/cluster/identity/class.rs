@@ -286,7 +286,7 @@ fn a_full_or_suspended_child_is_left_alone_and_blocks_no_roster() -> Result<()> 
 
     let reset = format!("class reset os {BO} --yes");
     let refused = teacher.run(&reset)?;
-    assert!(refused.err.contains("abuse"), "{refused:?}");
+    assert!(refused.out.contains("has suspended it"), "{refused:?}");
     operator.ok(&format!("customer resume {suspended}"))?;
     teacher.ok(&reset).map(drop)
 }
