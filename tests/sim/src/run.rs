@@ -170,7 +170,7 @@ fn own_changes(world: &World) -> u64 {
         format!("the desired state still changes {CHANGING_MS} ms after the last fault")
     });
     let reference = &world.check.reference;
-    reference.books.stops + reference.groups.changes + reference.storage.changes
+    reference.books.enforcements + reference.groups.changes + reference.storage.changes
 }
 
 /// Returns the time since the call, or since the leader last changed the desired state or paused.

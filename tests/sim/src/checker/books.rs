@@ -28,8 +28,8 @@ pub struct Books {
     issued: Vec<Document>,
     /// The months with a one-off charge. Clients remove none.
     charged: BTreeSet<(ProjectId, UtcMonth)>,
-    /// How often the leader has stopped instances for a hard limit.
-    pub stops: u64,
+    /// How often the leader has acted on a limit, which may stop or hold a child's instances too.
+    pub enforcements: u64,
     pub marks: Marks,
 }
 
@@ -110,6 +110,9 @@ impl Books {
 
     /// Compares the states around an entry that is not a repeated request.
     pub fn check_entry(&mut self, (before, after): (&State, &State), command: &Command) {
+        if matches!(command, Command::EnforceBudget(_) | Command::ReviewHold(_)) {
+            self.enforcements += 1;
+        }
         match command {
             Command::EnforceBudget(project) => {
                 if running(after, *project) < running(before, *project) {
@@ -117,7 +120,6 @@ impl Books {
                     hold("D9", is_due, || {
                         format!("{project} stopped without a limit")
                     });
-                    self.stops += 1;
                     self.marks.hit("a hard limit stopped instances");
                 }
             }
