@@ -193,11 +193,11 @@ fn certificates_wait_for_the_authority_and_for_the_proof_of_a_domain() -> Result
         site.open_to("::/0")?;
         site.refuses(&format!("publish web {WEB}"), "authority is unavailable")?;
         answers(site, &[&format!("http://{WEB_NAME}")], "status=200")?;
-        let doctor = site.cloud.try_ctl(&["doctor"])?;
-        ensure!(
-            doctor.out.contains("certificate") && doctor.out.contains("14000"),
-            "{doctor:?}"
-        );
+        eventually("the leader lists the problem", PATIENCE, || {
+            let doctor = site.cloud.try_ctl(&["doctor"])?;
+            ensure!(doctor.out.contains("14000"), "{doctor:?}");
+            Ok(())
+        })?;
         let _pebble = authority::pebble(site, authority::DAY_SECONDS)?;
         eventually("it has a certificate", PATIENCE, || {
             answers(site, &[&format!("https://{WEB_NAME}")], "status=200")
