@@ -40,11 +40,7 @@ pub fn run() -> u8 {
     if let Some(code) = complete_line() {
         return code;
     }
-    // Rendering the topics takes time, so it is left to the second parse, which only prints.
-    let parsed = ignoring_case(Cli::command()).try_get_matches();
-    let matches =
-        parsed.unwrap_or_else(|_| help::by_topic(ignoring_case(Cli::command())).get_matches());
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let cli = Cli::from_arg_matches(&parse_command_line()).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -67,6 +63,16 @@ pub fn run() -> u8 {
     // a finished command alive.
     runtime.shutdown_background();
     code
+}
+
+/// Parses the arguments, or exits with the help, the version or an error.
+fn parse_command_line() -> clap::ArgMatches {
+    match Cli::command().try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => error.exit(),
+        // Both additions visit every subcommand, so only a line that may need them pays for them.
+        Err(_) => help::by_topic(ignoring_case(Cli::command())).get_matches(),
+    }
 }
 
 /// Lets every option with a fixed set of values take them in any case, such as `TCP`.
