@@ -28,6 +28,8 @@ pub struct Certificates {
     held: BTreeMap<String, u64>,
     /// The names whose newest version it lacks.
     pending: BTreeSet<String>,
+    /// The next pass starts after this name, so that names which keep failing block no others.
+    last_tried: String,
 }
 
 /// Returns the path of a name's certificate, below the proxy's directory. It has a hash of the name,
@@ -62,6 +64,7 @@ impl Certificates {
             directory: directory.to_owned(),
             held: BTreeMap::new(),
             pending: BTreeSet::new(),
+            last_tried: String::new(),
         }
     }
 
@@ -141,10 +144,19 @@ impl Certificates {
             .await
     }
 
-    /// Fetches and installs the first pending certificates. One that fails does not stop the others
-    /// of this pass.
+    /// Returns the pending names whose turn it is.
+    fn next_pass(&mut self) -> Vec<String> {
+        let was_tried = |name: &&String| **name <= self.last_tried;
+        let waiting = self.pending.iter().skip_while(was_tried);
+        let tried = self.pending.iter().take_while(was_tried);
+        let names = Vec::from_iter(waiting.chain(tried).take(FETCHES_AT_ONCE).cloned());
+        self.last_tried = names.last().cloned().unwrap_or_default();
+        names
+    }
+
+    /// Fetches and installs some pending certificates. One that fails does not stop the others.
     pub async fn fetch_some(&mut self, admin: &Admin, controllers: &Controllers) -> io::Result<()> {
-        let names = Vec::from_iter(self.pending.iter().take(FETCHES_AT_ONCE).cloned());
+        let names = self.next_pass();
         let fetched =
             futures::future::join_all(names.iter().map(|name| fetch(controllers, name))).await;
         let mut result = Ok(());
@@ -211,5 +223,23 @@ impl Certificates {
         self.held.insert(name.to_owned(), certificate.version);
         self.pending.remove(name);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn names_that_keep_failing_leave_a_turn_to_the_others() {
+        let mut certificates = Certificates::new(Path::new("unused"));
+        let names = (0..=FETCHES_AT_ONCE).map(|number| format!("site-{number}.example"));
+        certificates.pending.extend(names);
+        let first = certificates.next_pass();
+        let second = certificates.next_pass();
+        assert_eq!(first.len(), FETCHES_AT_ONCE);
+        assert_eq!(second.len(), FETCHES_AT_ONCE);
+        let tried = BTreeSet::from_iter(first.into_iter().chain(second));
+        assert_eq!(tried, certificates.pending);
     }
 }
