@@ -339,4 +339,20 @@ mod test {
             "its space is reserved"
         );
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scrub_fetches_a_damaged_file_that_is_in_use_and_removes_an_unused_one() {
+        let (_dir, cache) = cache(&fake(b"hello world", &[]), 1000);
+        let used = raw(b"hello world").disk_sha256;
+        let unused = raw(b"unused").disk_sha256;
+        let intact = raw(b"intact").disk_sha256;
+        fs::write(cache.path(&used), b"hello World").expect("file");
+        fs::write(cache.path(&unused), b"Unused").expect("file");
+        fs::write(cache.path(&intact), b"intact").expect("file");
+        cache.pin(BTreeSet::from([used.clone()]));
+        cache.scrub().await.expect("everything is repaired");
+        assert_eq!(fs::read(cache.path(&used)).expect("file"), b"hello world");
+        assert!(!cache.path(&unused).exists());
+        assert!(cache.path(&intact).exists());
+    }
 }
