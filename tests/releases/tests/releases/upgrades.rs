@@ -222,7 +222,10 @@ pub fn upgrade_by_roll(cluster: &mut Cluster) -> Result<()> {
     fs::write(cluster.home().join("restart"), restart)?;
     cluster.ctl("cluster roll --nube-only -- sh -e restart {}")?;
     wait_for_version_above(cluster, 2)?;
-    assert_eq!(guest_processes(cluster)?, before);
+    let mut after = guest_processes(cluster)?;
+    // A sleeping container wakes briefly when its agent restarts.
+    after.retain(|id, _| before.contains_key(id));
+    assert_eq!(after, before);
     Ok(())
 }
 

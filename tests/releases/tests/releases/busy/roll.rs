@@ -89,8 +89,11 @@ fn add_sleepers(cluster: &Cluster) -> Result<Vec<String>> {
 
 fn sleepers_continue(cluster: &Cluster, old: &Programs, boots: &[String]) -> Result<()> {
     for (name, boot) in SLEEPERS.into_iter().zip(boots) {
-        let shown = cluster.json(&format!("show {name}"))?;
-        ensure!(shown["sleep"]["asleep"] == true, "{shown}");
+        eventually(&format!("{name} sleeps"), PATIENCE, || {
+            let shown = cluster.json(&format!("show {name}"))?;
+            ensure!(shown["sleep"]["asleep"] == true, "{shown}");
+            Ok(())
+        })?;
         assert_eq!(
             &ctl_of(cluster, old, &format!("ssh {name} -- {BOOT}"))?,
             boot
