@@ -1,6 +1,7 @@
 //! Builds the API client from the flags and the current context.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -27,10 +28,13 @@ pub fn open(global: &Global) -> Result<Client> {
 /// Builds the client for a profile that is in `dir`.
 pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> Result<Client> {
     let credentials = match profile.credentials()? {
-        Credentials::Certificate { cert, key } => nube_client::Credentials::Certificate {
-            cert_pem: read_text(&cert)?,
-            key_pem: read_text(&key)?,
-        },
+        Credentials::Certificate { cert, key } => {
+            let _lock = lock_certificate(&cert);
+            nube_client::Credentials::Certificate {
+                cert_pem: read_text(&cert)?,
+                key_pem: read_text(&key)?,
+            }
+        }
         Credentials::AccessKey(token) => nube_client::Credentials::AccessKey(token.0),
     };
     Client::open(Options {
@@ -44,6 +48,14 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
         notify: |text| eprintln!("{}", escape(text)),
     })
     .map(|client| client.on_warning(warn_once()))
+}
+
+/// Keeps other commands away from a certificate and its key, which a renewal replaces one after the
+/// other. Returns `None` if their directory cannot be locked, which must not fail a command.
+pub fn lock_certificate(certificate: &Path) -> Option<File> {
+    let directory = File::open(certificate.with_file_name(".")).ok()?;
+    directory.lock().ok()?;
+    Some(directory)
 }
 
 /// Returns a handler that prints each warning once, because a request repeats those of its preview.

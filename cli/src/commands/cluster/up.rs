@@ -281,6 +281,7 @@ fn renew_operator(dir: &Path, cluster: &LocalCluster) -> Result<()> {
     command
         .arg("--config")
         .arg(dir.join(controller).join("controller.toml"));
+    let _lock = crate::client::lock_certificate(&dir.join("pki/operator.pem"));
     output(&mut command, "renewing the operator's certificate").map(drop)
 }
 

@@ -196,6 +196,9 @@ pub fn launch_on_both_hosts(cluster: &Cluster) -> Result<()> {
 pub fn upgrade_while_running(cluster: &mut Cluster, release: &Release<'_>) -> Result<()> {
     let before = guest_processes(cluster)?;
     cluster.programs = Programs::current()?;
+    // The new client must not let an old controller ignore a part of the request. The command may
+    // renew the certificate, which a released client cannot read at the same time.
+    cluster.try_ctl(release.gated)?.refused(1)?;
     let clients = [release.programs, &cluster.programs];
     under_load(cluster, clients, || replace_all(cluster, release))?;
     assert_eq!(guest_processes(cluster)?, before);
@@ -293,8 +296,6 @@ fn replace_all(cluster: &Cluster, release: &Release<'_>) -> Result<()> {
         // It starts only what is not running, and waits until that is ready.
         ctl_of(cluster, programs, "up").map(drop)
     };
-    // The new client must not let an old controller ignore a part of the request.
-    cluster.try_ctl(release.gated)?.refused(1)?;
     replace("node-1", new)?;
     replace("controller-1", new)?;
     assert_held_back(

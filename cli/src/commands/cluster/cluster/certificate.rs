@@ -1,6 +1,5 @@
 //! `cluster renew-certificate` and `cluster revoke-certificates`, and the renewal before any command.
 
-use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use nube_tls::{Files, Identity, KeyRequest};
 use rustix::fs::Access;
 
 use crate::args::{Confirm, Global};
+use crate::client::lock_certificate;
 use crate::commands::App;
 use crate::commands::cluster::system::HOME;
 use crate::commands::cluster::up::layout::binary;
@@ -61,13 +61,14 @@ async fn replace(global: &Global) -> Result<Option<u64>> {
         return Ok(None);
     };
     let what = format!("`{}`", files.certificate.display());
-    let identity = Identity::load(files).context(&what)?;
     let key = KeyRequest::generate().context("generating a key")?;
     let request = RenewOperatorCertificateRequest {
         certificate_signing_request: key.der.into(),
     };
     let client = crate::client::open(global)?;
     let answer = client.call("renew certificate", request).await?;
+    let _lock = lock_certificate(&files.certificate);
+    let identity = Identity::load(files).context(&what)?;
     identity
         .replace(&answer.certificate, &key.key_pem)
         .context(&what)?;
@@ -98,10 +99,7 @@ pub async fn renew_if_due(global: &Global) {
     if rustix::fs::access(&dir, Access::WRITE_OK).is_err() {
         return;
     }
-    // Two commands at once could leave the key of one beside the certificate of the other.
-    let Ok(_lock) = File::open(&dir).and_then(|lock| lock.lock().map(|()| lock)) else {
-        return;
-    };
+    let lock = lock_certificate(&files.certificate);
     let Ok(life) = Identity::load(files).map(|identity| identity.life()) else {
         return;
     };
@@ -112,6 +110,8 @@ pub async fn renew_if_due(global: &Global) {
             request_id: None,
             ..global.clone()
         };
+        // The renewal takes the lock itself, and does not hold it while it waits for a controller.
+        drop(lock);
         replace(&hurried).await.map(drop)
     } else if now_s >= life.expires_s && dir == Path::new(HOME).join("pki") {
         certify_on_controller()

@@ -170,3 +170,22 @@ fn commands_that_run_at_once_renew_a_due_certificate_and_keep_a_fresh_one() -> a
     assert_eq!(read("operator.pem")?, renewed);
     Ok(())
 }
+
+#[test]
+#[ignore = "suite cluster"]
+fn renewals_on_request_disturb_neither_each_other_nor_other_commands() -> anyhow::Result<()> {
+    const ROUNDS: usize = 30;
+    const RENEW: [&str; 2] = ["cluster", "renew-certificate"];
+    const LIST: [&str; 2] = ["node", "list"];
+
+    let cloud = &Cloud::up_bare(SIZE)?;
+    let repeat = |command: [&str; 2]| (0..ROUNDS).try_for_each(|_| cloud.ctl(&command).map(drop));
+    std::thread::scope(|scope| {
+        let clients =
+            [RENEW, RENEW, RENEW, LIST, LIST].map(|command| scope.spawn(move || repeat(command)));
+        clients
+            .into_iter()
+            .try_for_each(|client| client.join().expect("no panic"))
+    })?;
+    cloud.ctl(&LIST).map(drop)
+}
