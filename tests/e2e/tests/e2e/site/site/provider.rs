@@ -31,7 +31,7 @@ fn start_provider(cloud: &Cloud) -> Result<Running> {
     let secret = cloud.scratch().join("secret");
     fs::write(&secret, "needs: 100%+escaping")?;
     let mut node = Command::new(tools.join("node/bin/node"));
-    node.arg(package.join("tests/e2e/site/provider.mjs"))
+    node.arg(package.join("tests/e2e/site/site/provider.mjs"))
         .arg(tools);
     node.args([port.to_string(), format!("{url}/login/callback")]);
     let node = Running::listening(node.current_dir(cloud.scratch()), port)?;
