@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::VM;
 use crate::disk::{self, Release};
 use crate::paths;
 use crate::process::{self, Background, Output, eventually, run, supervised};
@@ -292,12 +293,21 @@ impl Host {
     }
 
     pub fn print_logs(&self) {
+        let print = |title: &str, script: &str| {
+            let output = self.try_run_for(script, Duration::from_secs(60));
+            let text = output.map_or_else(|error| format!("{error:#}"), |output| output.text());
+            println!("--- {}: {title}\n{text}", self.name);
+        };
         for unit in ["cloud-controller", "cloud-agent"] {
             let script = format!("journalctl --no-pager -o short-monotonic -n 40 -u {unit}");
-            let journal = self.try_run_for(&script, Duration::from_secs(60));
-            let text = journal.map_or_else(|error| format!("{error:#}"), |output| output.text());
-            println!("--- {}: journal of {unit}\n{text}", self.name);
+            print(&format!("journal of {unit}"), &script);
         }
+        print(
+            "the first VM's log, and the CPU time of VMs",
+            &format!(
+                "cloudctl logs {VM} | tail -n 30; ps -o pid,stat,etime,time -C qemu-system-x86"
+            ),
+        );
         let log = self.serial_log().unwrap_or_else(|error| error.to_string());
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(30)..].join("\n");
