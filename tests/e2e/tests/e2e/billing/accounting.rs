@@ -87,6 +87,8 @@ fn a_type_limits_its_disk_from_a_boot_and_from_a_resume() -> Result<()> {
         nodes: 1,
     })?;
     let ctl = |line: &str| cloud.ctl(&Vec::from_iter(line.split(' ')));
+    // The limited type is the cheapest, so a later launch would get it by default.
+    cloud.launch("free")?;
     ctl(
         "type create t1.slow --vcpus 1 --memory 128M --disk 1G --price 0.001 --disk-mib-per-second 2",
     )?;
@@ -96,7 +98,6 @@ fn a_type_limits_its_disk_from_a_boot_and_from_a_resume() -> Result<()> {
         cloud.ssh(name, &["dd if=/dev/zero of=data bs=1M count=40 conv=fsync"])?;
         anyhow::Ok(begun.elapsed().as_secs())
     };
-    cloud.launch("free")?;
     let free = write("free")?;
     ctl("launch micro --name slow --type t1.slow --wait running")?;
     let first = write("slow")?;
