@@ -28,7 +28,7 @@ fn a_switch_to_virtio_keeps_the_address_of_the_network_card() -> anyhow::Result<
     let image = cloud.json(&["image", "show", "system"])?;
     assert_eq!(hardware(&image)?, "VIRTIO VIRTIO Q35", "it has the drivers");
     foreign::launch(cloud, "vm", "system --disk-bus sata --network-card e1000e")?;
-    assert_eq!(cloud.json(&["show", "vm"])?["hardware"]["version"], 2);
+    assert_eq!(cloud.json(&["show", "vm"])?["hardware"]["version"], 3);
     let guest = Guest::booted(cloud, "vm")?;
     assert_eq!(guest.drivers()?, "ahci e1000e");
     guest.run("grep PCI_ID=1234:1111 /sys/bus/pci/devices/*/uevent")?;
