@@ -70,7 +70,7 @@ fn parse_command_line() -> clap::ArgMatches {
     match Cli::command().try_get_matches() {
         Ok(matches) => matches,
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => error.exit(),
-        // Both additions visit every subcommand, so only a line that may need them pays for them.
+        // Ignoring case and listing topics visit every subcommand, which is too slow for each run.
         Err(_) => help::by_topic(ignoring_case(Cli::command())).get_matches(),
     }
 }

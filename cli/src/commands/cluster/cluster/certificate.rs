@@ -103,6 +103,8 @@ pub async fn renew_if_due(global: &Global) {
     let Ok(life) = Identity::load(files).map(|identity| identity.life()) else {
         return;
     };
+    // Each kind of renewal takes the lock itself.
+    drop(lock);
     let now_s = now_ms() / 1_000;
     let renewed = if life.is_valid(now_s) && life.is_due(now_s, 0.0) {
         let hurried = Global {
@@ -110,8 +112,6 @@ pub async fn renew_if_due(global: &Global) {
             request_id: None,
             ..global.clone()
         };
-        // The renewal takes the lock itself, and does not hold it while it waits for a controller.
-        drop(lock);
         replace(&hurried).await.map(drop)
     } else if now_s >= life.expires_s && dir == Path::new(HOME).join("pki") {
         certify_on_controller()
@@ -129,5 +129,6 @@ pub async fn renew_if_due(global: &Global) {
 /// Renews the packaged operator certificate from the CA's key, which also works after its expiry.
 pub fn certify_on_controller() -> Result<()> {
     let mut renew = Command::new(binary("cloud-controller")?);
+    let _lock = lock_certificate(&Path::new(HOME).join("pki/operator.pem"));
     quietly(renew.args(["certify-operator", "--if-due"])).context("the operator's certificate")
 }
