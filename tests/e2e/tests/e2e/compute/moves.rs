@@ -272,7 +272,8 @@ fn a_vm_moves_with_the_cpu_and_the_qemu_that_it_was_started_with() -> anyhow::Re
     std::fs::set_permissions(&qemu, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     configure(&format!("qemu = '{}'", qemu.display()), "QEMU 99.0.0")?;
     cloud.ctl(&["move", "vm", "--to", "node-2"])?;
-    assert_eq!(cloud.until("one copy runs", || cpu(&id))?, "Nehalem,aes=on");
+    let moved_cpu = cloud.until("one copy runs", || cpu(&id))?;
+    assert_eq!(moved_cpu, "Nehalem,aes=on,vmx=off,svm=off");
     cloud.ssh("vm", &["true"])?;
 
     cloud.ctl(&["stop", "vm", "--wait"])?;
