@@ -200,14 +200,12 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Builds in release, because debug assertions would distort the results.
+/// Builds the same binaries as the package has. Debug assertions would distort the results.
 fn build(root: &Path, names: &[Name]) -> Result<()> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let release = |arguments: &[&str]| {
         let mut command = Command::new(&cargo);
-        command
-            .args(["build", "--release", "-p", "nube-features"])
-            .args(arguments);
+        command.args(["build", "--release"]).args(arguments);
         // Cargo sets these for xtask itself. If the nested build inherited them, it would recompile
         // most crates each time.
         let own = env::vars_os().map(|(name, _)| name);
