@@ -91,10 +91,12 @@ fn host_for_a_crowd(scratch: &Scratch) -> anyhow::Result<Cloud> {
         nodes: 1,
     };
     let cloud = Cloud::empty_in(scratch.path(), size)?;
-    // Each container needs 128 MiB and a quarter of a core.
-    let memory = (CROWD * 128 + 1024).to_string();
-    let cores = (CROWD / 4 + 1).to_string();
-    cloud.start_with(&["--memory-mib-per-node", &memory, "--vcpus-per-node", &cores])?;
+    // Each container needs 128 MiB, a quarter of a core, and a little over 1 GiB of disk.
+    cloud.start_with(&[
+        &format!("--memory-mib-per-node={}", CROWD * 128 + 1024),
+        &format!("--vcpus-per-node={}", CROWD / 4 + 1),
+        &format!("--disk-mib-per-node={}", CROWD * 2048),
+    ])?;
     let image = nube_harness::image(IMAGE)?;
     cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;
