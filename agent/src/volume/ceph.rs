@@ -31,6 +31,8 @@ use crate::host::process::{self, Run, Watched};
 use crate::host::unless_absent;
 
 const DAEMON: &str = "/usr/bin/qemu-storage-daemon";
+/// A daemon serves one image, and further threads would only hand its requests to each other.
+const CLIENT_OPTIONS: &str = "--librados_thread_count=1";
 const START_MAX: Duration = Duration::from_secs(60);
 /// A daemon finishes its requests first, which takes forever while Ceph is down.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -269,6 +271,7 @@ impl<'a> Ceph<'a> {
         let log = self.volumes.path(id, "log");
         command
             .env_clear()
+            .env("CEPH_ARGS", CLIENT_OPTIONS)
             .current_dir(&self.volumes.directory)
             .process_group(0);
         command
