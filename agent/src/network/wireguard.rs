@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::time::Duration;
 
 use nube_types::NodeId;
 use nube_types::net::Ipv4Prefix;
@@ -43,6 +44,8 @@ const WG: &str = "/usr/bin/wg";
 const WIREGUARD_GO: &str = "/usr/bin/wireguard-go";
 /// Peers per `wg` call, to stay below the argument size limit.
 const PEERS_AT_ONCE: usize = 1_000;
+/// How much later one of two hosts adds the other. It must exceed a round trip in a local network.
+const HANDSHAKE_STAGGER: Duration = Duration::from_millis(20);
 const EVERYWHERE: Ipv4Prefix = Ipv4Prefix::fixed([0, 0, 0, 0], 0);
 
 #[derive(Debug, Clone)]
@@ -215,18 +218,28 @@ fn configure(
     key: &PrivateKey,
     hosts: &BTreeMap<Ipv4Addr, PublicKeys>,
 ) -> io::Result<u64> {
-    let installed = DeviceState::parse(&tool::run(WG, &["show", device, "dump"], "")?)?;
+    let read = || DeviceState::parse(&tool::run(WG, &["show", device, "dump"], "")?);
     let set = |arguments: &[String], input: &str| {
         let command = ["set", device].map(str::to_owned);
         tool::run(WG, &[&command[..], arguments].concat(), input)
     };
+    let set_peers = |peer_changes: Vec<Vec<String>>| {
+        for batch in peer_changes.chunks(PEERS_AT_ONCE) {
+            set(&batch.concat(), "")?;
+        }
+        io::Result::Ok(peer_changes.len() as u64)
+    };
+    let installed = read()?;
     let device_arguments = installed.own(key);
     if !device_arguments.is_empty() {
         set(&device_arguments, &key.text())?;
     }
-    let peer_changes = installed.others(hosts, unix_now_s());
-    for batch in peer_changes.chunks(PEERS_AT_ONCE) {
-        set(&batch.concat(), "")?;
+    let mut changes = u64::from(!device_arguments.is_empty());
+    let first_hosts = installed.hosts_to_set_first(&key.public(), hosts);
+    changes += set_peers(installed.others(&first_hosts, unix_now_s()))?;
+    if first_hosts.len() < hosts.len() {
+        std::thread::sleep(HANDSHAKE_STAGGER);
+        changes += set_peers(read()?.others(hosts, unix_now_s()))?;
     }
-    Ok(u64::from(!device_arguments.is_empty()) + peer_changes.len() as u64)
+    Ok(changes)
 }

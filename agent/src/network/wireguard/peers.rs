@@ -124,6 +124,20 @@ impl DeviceState {
         changes
     }
 
+    /// Leaves out the new peers whose key is lower than `own`, which this host adds a little later.
+    /// Two hosts learn of each other at the same moment. If their first handshakes cross, both
+    /// fail, and nothing passes between the hosts for 5 seconds.
+    pub fn hosts_to_set_first(
+        &self,
+        own: &PublicKey,
+        hosts: &BTreeMap<Ipv4Addr, PublicKeys>,
+    ) -> BTreeMap<Ipv4Addr, PublicKeys> {
+        let is_peer = |key: &PublicKey| self.peers.contains_key(&key::text(key));
+        let mut first_hosts = hosts.clone();
+        first_hosts.retain(|_, keys| is_peer(&keys.current) || keys.current > *own);
+        first_hosts
+    }
+
     /// Returns the hosts without a recent handshake. Keepalives renew the session with every host
     /// that can be reached.
     pub fn silent_hosts(&self, now_s: u64) -> BTreeSet<Ipv4Addr> {
@@ -200,6 +214,17 @@ mod test {
         let changes = summarize(&device("", &same).others(&hosts, NOW_S));
         let gone = "remove".to_owned();
         assert_eq!(changes, [(1, gone.clone()), (2, gone), (3, two)]);
+    }
+
+    #[test]
+    fn of_two_new_peers_one_adds_the_other_first_and_a_known_peer_never_waits() {
+        let one = BTreeMap::from([(ONE, keys(1, None))]);
+        let two = BTreeMap::from([(TWO, keys(2, None))]);
+        let empty = DeviceState::default();
+        assert_eq!(empty.hosts_to_set_first(&[1; 32], &two), two);
+        assert!(empty.hosts_to_set_first(&[2; 32], &one).is_empty());
+        let connected = device("", &[(1, "192.0.2.1/32", 100)]);
+        assert_eq!(connected.hosts_to_set_first(&[2; 32], &one), one);
     }
 
     #[test]
