@@ -8,14 +8,16 @@
 //! A container may make cgroups below its own one of version 2, which the kernel bounds
 //! (`container::subtree`).
 
+mod entrance;
 mod gauges;
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use entrance::Entrance;
 pub use gauges::{Gauges, Memory, Usage};
 
 /// The directory in each tree that contains all cgroups of Nube.
@@ -192,15 +194,28 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Opens the files through which a process joins the cgroup by writing `0`. The
-    /// agent opens them beforehand, because after the fork the new process must not
-    /// open files any more.
+    /// Opens the files through which a running process joins the cgroup by writing `0`.
     pub fn open_procs(&self, instance: &str) -> io::Result<Vec<OwnedFd>> {
         let open = |(_, tree): (&str, &Path)| {
             let path = self.directory(tree, instance).join("cgroup.procs");
             OpenOptions::new().write(true).open(path).map(OwnedFd::from)
         };
         self.trees().into_iter().map(open).collect()
+    }
+
+    /// Opens what a process needs to start in the cgroup.
+    pub fn open_entrance(&self, instance: &str) -> io::Result<Entrance> {
+        let mut entrance = Entrance::default();
+        for (controller, tree) in self.trees() {
+            let directory = self.directory(tree, instance);
+            if matches!(controller, UNIFIED | BESIDE) {
+                entrance.directory = Some(File::open(directory)?.into());
+            } else {
+                let tasks = File::options().write(true).open(directory.join("tasks"))?;
+                entrance.tasks.push(tasks.into());
+            }
+        }
+        Ok(entrance)
     }
 
     /// The pids of all processes in the cgroup.

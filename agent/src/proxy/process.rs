@@ -17,6 +17,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::admin::{self, Admin};
 use super::config::{self, Resources, Settings};
+use crate::host::cgroup::Entrance;
 use crate::host::namespace::Namespace;
 use crate::host::process::{self, Watched};
 use crate::sandbox::jail::View;
@@ -198,7 +199,7 @@ fn prepare(directory: &Path, settings: &Settings, listeners: &Listeners) -> io::
         ],
         inherited,
         open_files: descriptors_max,
-        cgroups: Vec::new(),
+        cgroup: Entrance::default(),
         uid: 0,
         group: None,
         view: View::Host,

@@ -128,7 +128,7 @@ impl Conversion {
             arguments: vec![WORD.into(), SOCKETS.into()],
             inherited: vec![theirs.into()],
             open_files: spawn::OPEN_FILES,
-            cgroups: self.host.cgroups.open_procs(CGROUP)?,
+            cgroup: self.host.cgroups.open_entrance(CGROUP)?,
             uid,
             group: None,
             view: View::Converters,

@@ -147,9 +147,8 @@ impl Jail {
         Ok(self)
     }
 
-    /// Moves this process into the jail. It must have come from [`fork`] or be the first
-    /// process of its pid namespace for another reason, and it must be root. Makes only
-    /// system calls.
+    /// Moves this process into the jail. It must be the first process of its pid namespace, and it
+    /// must be root. Makes only system calls.
     pub fn enter(&self) -> io::Result<()> {
         let namespaces = libc::CLONE_NEWNS
             | libc::CLONE_NEWNET
@@ -214,26 +213,13 @@ impl Jail {
     }
 }
 
-/// Forks like `fork`, but the child is the first process of a new pid namespace. The
-/// caller stays in its own, also with what it starts later. Returns the child's pid as the
-/// caller sees it.
-///
-/// # Safety
-/// As after `fork` in a process with threads, the child may make only system calls until it
-/// becomes another program.
-pub unsafe fn fork() -> libc::pid_t {
-    let flags = libc::CLONE_NEWPID | libc::SIGCHLD;
-    // SAFETY: without a stack of its own, the child continues on a copy of this one.
-    narrow(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
-}
-
 /// A path of the host, relative to the new root.
 fn inside(path: &Path) -> io::Result<CString> {
     let path = path.strip_prefix("/").map_err(io::Error::other)?;
     Ok(CString::new(path.as_os_str().as_bytes())?)
 }
 
-/// Converts the result of a system call. Pids fit, and -1 stays -1.
+/// Converts the result of a system call, so that -1 stays -1.
 fn narrow(answer: libc::c_long) -> libc::c_int {
     libc::c_int::try_from(answer).unwrap_or(-1)
 }

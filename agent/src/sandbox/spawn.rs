@@ -2,7 +2,7 @@
 //! given.
 //!
 //! ```text
-//!  agent ─fork─► middle ─fork─► guest: own session ─► cgroup ─► limits ─► jail ─► uid ─► exec
+//!  agent ─fork─► middle ─fork─► guest: cgroup ─► own session ─► limits ─► jail ─► uid ─► exec
 //!                  └ reports the pid and exits
 //!
 //!  a leased guest keeps its parent:
@@ -13,7 +13,7 @@
 //! For a container shim, the sequence starts in the fork server instead of the agent, and ends
 //! without an exec (`runtime::container::fork_server`).
 //!
-//! The process joins its cgroup before it executes QEMU, so the next agent finds it after a crash
+//! The process is in its cgroup before it executes QEMU, so the next agent finds it after a crash
 //! at any point. Between fork and exec only async-signal-safe calls are made: no allocation and no
 //! locks.
 //!
@@ -33,7 +33,8 @@ use std::process::{Command, Stdio};
 use serde::{Deserialize, Serialize};
 
 use self::guard::{Guard, Lifeline};
-use super::jail::{self, Jail, View};
+use super::jail::{Jail, View};
+use crate::host::cgroup::Entrance;
 use crate::sandbox::fencer;
 use crate::sandbox::fencer::Fencer;
 
@@ -52,15 +53,14 @@ pub struct Launch {
     pub inherited: Vec<OwnedFd>,
     /// Its limit on descriptors, as far as the agent's own allows.
     pub open_files: u64,
-    /// See `Cgroups::open_procs`.
-    pub cgroups: Vec<OwnedFd>,
+    pub cgroup: Entrance,
     /// User and group.
     pub uid: u32,
     /// The only supplementary group, if one is needed.
     pub group: Option<u32>,
     /// What it sees of the host.
     pub view: View,
-    /// A directory that it also sees, as [`jail::SOCKETS`].
+    /// A directory that it also sees, as [`super::jail::SOCKETS`].
     pub sockets: Option<PathBuf>,
     /// Set for a leased instance.
     pub fencer: Option<Fencer>,
@@ -133,6 +133,7 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let before_exec = move || {
+        setup.cgroup.join()?;
         setup.confine()?;
         // SAFETY: a system call with plain numbers. A later uid change would reset it.
         check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) })
@@ -140,7 +141,7 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
     // SAFETY: makes only system calls on values that were collected before the fork.
     unsafe { command.pre_exec(before_exec) };
     let mut descriptors = launch.inherited;
-    descriptors.extend(launch.cgroups);
+    descriptors.extend(launch.cgroup.into_files());
     Ok((command, descriptors))
 }
 
@@ -177,7 +178,7 @@ fn explain(error: io::Error, mut stderr: &io::PipeReader) -> io::Error {
 pub struct ChildSetup {
     /// The pipe on which the guest's pid is reported, or -1.
     pid_number: RawFd,
-    cgroups: Vec<RawFd>,
+    cgroup: Entrance<RawFd>,
     inherited: Vec<RawFd>,
     open_files: u64,
     uid: u32,
@@ -200,7 +201,7 @@ impl ChildSetup {
         let agent_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
         Ok(Self {
             pid_number: -1,
-            cgroups: launch.cgroups.iter().map(AsRawFd::as_raw_fd).collect(),
+            cgroup: launch.cgroup.numbers(),
             inherited: launch.inherited.iter().map(AsRawFd::as_raw_fd).collect(),
             uid: launch.uid,
             open_files: launch.open_files.min(agent_limit.unwrap_or(u64::MAX)),
@@ -223,7 +224,8 @@ impl ChildSetup {
 
     /// All files that this setup names.
     pub(crate) fn files(&self) -> Vec<RawFd> {
-        let mut files = [&self.cgroups[..], &self.inherited].concat();
+        let mut files = Vec::from_iter(self.cgroup.numbers().into_files());
+        files.extend(&self.inherited);
         files.push(self.pid_number);
         files.extend(self.fencer.as_ref().map(|guard| guard.deadline));
         files
@@ -236,7 +238,7 @@ impl ChildSetup {
         unsafe {
             let forked = match self.fencer {
                 Some(_) => libc::fork(),
-                None => self.fork_guest(),
+                None => self.fork_guest()?,
             };
             match forked {
                 -1 => return Err(io::Error::last_os_error()),
@@ -251,8 +253,7 @@ impl ChildSetup {
                 return self.confine();
             };
             let lifeline = Lifeline::new()?;
-            match self.fork_guest() {
-                -1 => return Err(io::Error::last_os_error()),
+            match self.fork_guest()? {
                 0 => {}
                 guest if self.write_pid(guest) => fencer.take_over(guest, &lifeline),
                 _ => libc::_exit(1),
@@ -265,16 +266,17 @@ impl ChildSetup {
         }
     }
 
+    /// Forks into the cgroup. A jailed child is the first process of a new pid namespace.
+    ///
     /// # Safety
-    /// As for `fork` in a process with threads: the child may make only system calls.
-    unsafe fn fork_guest(&self) -> libc::pid_t {
+    /// As for [`Entrance::fork`].
+    unsafe fn fork_guest(&self) -> io::Result<libc::pid_t> {
+        let flags = match self.jail {
+            Some(_) => libc::CLONE_NEWPID,
+            None => 0,
+        };
         // SAFETY: promised by the caller.
-        unsafe {
-            match self.jail {
-                Some(_) => jail::fork(),
-                None => libc::fork(),
-            }
-        }
+        unsafe { self.cgroup.fork(flags) }
     }
 
     fn write_pid(&self, pid: libc::pid_t) -> bool {
@@ -284,18 +286,11 @@ impl ChildSetup {
         written == bytes.len().cast_signed()
     }
 
-    /// Joins the cgroup, sets the limits, keeps the descriptors, enters the jail and drops root.
+    /// Sets the limits, keeps the descriptors, enters the jail and drops root.
     fn confine(&self) -> io::Result<()> {
         let uid = self.uid;
         // SAFETY: plain system calls; buffers are on this stack and outlive them.
         unsafe {
-            for procs in &self.cgroups {
-                // `0` means the writing process.
-                let written = libc::write(*procs, c"0".as_ptr().cast(), 1);
-                if written != 1 {
-                    return Err(io::Error::last_os_error());
-                }
-            }
             limit(libc::RLIMIT_CORE, 0)?;
             if uid != 0 {
                 // A shim keeps the agent's limit, which the container's services inherit.
@@ -350,7 +345,7 @@ mod test {
                 program: program.into(),
                 arguments: arguments.iter().map(OsString::from).collect(),
                 inherited: Vec::new(),
-                cgroups: Vec::new(),
+                cgroup: Entrance::default(),
                 uid: 199_999,
                 group: None,
                 view: View::Program,

@@ -93,9 +93,9 @@ pub async fn assemble(
         program: PathBuf::new(),
         arguments: Vec::new(),
         inherited: inherited.0,
-        cgroups: host
+        cgroup: host
             .cgroups
-            .open_procs(&spec.instance.hex())
+            .open_entrance(&spec.instance.hex())
             .map_err(fault("open cgroup"))?,
         // The shim needs root to mount. The container is unprivileged on the host.
         uid: 0,

@@ -9,6 +9,7 @@ use tokio::net::UnixStream;
 
 use super::command_line::{self, Chain};
 use crate::error::DriverError;
+use crate::host::cgroup::Entrance;
 use crate::sandbox::Host;
 use crate::sandbox::child::Child;
 use crate::sandbox::inherited::Inherited;
@@ -58,7 +59,7 @@ impl Copier {
             program: host.config.qemu.clone(),
             arguments: command_line::copier(disks.own_disk, &disks.volumes, control),
             inherited: disks.inherited.0,
-            cgroups: Vec::new(),
+            cgroup: Entrance::default(),
             uid,
             group: None,
             view: View::Program,

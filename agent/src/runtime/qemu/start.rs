@@ -280,7 +280,9 @@ pub(super) fn machine(
         arguments,
         inherited: inherited.0,
         open_files: spawn::OPEN_FILES + open_files(spec),
-        cgroups: cgroups.open_procs(&cgroup).map_err(fault("open cgroup"))?,
+        cgroup: cgroups
+            .open_entrance(&cgroup)
+            .map_err(fault("open cgroup"))?,
         uid: record.uid,
         group,
         view,

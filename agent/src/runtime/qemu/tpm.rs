@@ -53,7 +53,7 @@ pub async fn start(host: &Host, record: &Record, tpm: &Tpm, lock: Lock) -> io::R
         arguments: arguments.split(' ').map(Into::into).collect(),
         inherited: inherited.0,
         open_files: spawn::OPEN_FILES,
-        cgroups: host.cgroups.open_procs(&instance.hex())?,
+        cgroup: host.cgroups.open_entrance(&instance.hex())?,
         uid: record.uid,
         group: None,
         view: View::ProgramAndState,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
+use crate::host::cgroup::Entrance;
 use crate::host::clock::boot_time_ms;
 use crate::host::process as processes;
 use crate::sandbox::jail::View;
@@ -79,7 +80,7 @@ fn try_start(deadline: &Deadline) -> std::io::Result<u32> {
             program: "/bin/sleep".into(),
             arguments: vec!["3600".into()],
             inherited: Vec::new(),
-            cgroups: Vec::new(),
+            cgroup: Entrance::default(),
             uid: 199_998,
             group: None,
             view: View::Program,
@@ -265,7 +266,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
             program: "/bin/sleep".into(),
             arguments: vec!["3600".into()],
             inherited: Vec::new(),
-            cgroups: Vec::new(),
+            cgroup: Entrance::default(),
             uid: 199_998,
             group: None,
             view: View::Program,
@@ -296,7 +297,7 @@ fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
             program: "/nonexistent/qemu".into(),
             arguments: Vec::new(),
             inherited: Vec::new(),
-            cgroups: Vec::new(),
+            cgroup: Entrance::default(),
             uid: 199_998,
             group: None,
             view: View::Program,
