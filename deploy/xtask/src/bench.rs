@@ -58,8 +58,10 @@ enum Name {
     Clones,
     /// I/O on local and Ceph volumes, compared with plain QEMU
     Volumes,
-    /// The cost of a small backup, and a restore compared with zstd
+    /// The cost of a small backup
     Backups,
+    /// A restore of 1 GiB, compared with zstd
+    Restore,
     /// Downtime of a live move, compared with plain QEMU
     Migration,
     /// Throughput between guests on two hosts, encrypted and unencrypted
@@ -98,7 +100,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 26] = [
+const ALL: [Name; 27] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -109,6 +111,7 @@ const ALL: [Name; 26] = [
     Name::Clones,
     Name::Volumes,
     Name::Backups,
+    Name::Restore,
     Name::Migration,
     Name::Network,
     Name::Mutations,
@@ -138,6 +141,7 @@ impl Name {
             Self::Clones => "clones",
             Self::Volumes => "volumes",
             Self::Backups => "backups",
+            Self::Restore => "restore",
             Self::Migration => "migration",
             Self::Network => "network",
             Self::Mutations => "mutations",
@@ -232,6 +236,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Images,
         Name::Volumes,
         Name::Backups,
+        Name::Restore,
         Name::Migration,
         Name::Network,
         Name::Mutations,
@@ -251,6 +256,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Migration,
         Name::Network,
         Name::RemotePorts,
+        Name::Names,
         Name::Sleep,
     ];
     let own = env::current_exe().context("find this program")?;
