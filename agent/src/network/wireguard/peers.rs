@@ -125,7 +125,7 @@ impl DeviceState {
     }
 
     /// Leaves out the new peers whose key is lower than `own`, which this host adds a little later.
-    /// Two hosts learn of each other at the same moment. If their first handshakes cross, both
+    /// Two hosts learn of each other at the same time. If their first handshakes cross, both
     /// fail, and nothing passes between the hosts for 5 seconds.
     pub fn hosts_to_set_first(
         &self,
