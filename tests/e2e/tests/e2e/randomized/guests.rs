@@ -339,7 +339,7 @@ pub fn remove(world: &mut World, guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-/// A suspension stops every guest. After it, only the group comes back by itself, with new members.
+/// A suspension stops every guest. After it, only the group's members start by themselves.
 pub fn suspend(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
     let (own, members): (Vec<_>, Vec<_>) = world.model.guests.iter().cloned().partition(is_own);
@@ -351,18 +351,12 @@ pub fn suspend(world: &mut World) -> Result<Played> {
     world.refused(&format!("start {}", guest.name), "suspended")?;
     world.refused("volume create unpaid --size 32MiB", "suspended")?;
     world.admin("customer resume tenant")?;
+    for member in &members {
+        world.model.guest(&member.id).is_running = true;
+        world.changed(&member.id)?;
+    }
     if !members.is_empty() {
-        super::check::until("the stopped members are replaced", || {
-            let ids = super::check::values(world, "list", "instances", "id")?;
-            ensure!(
-                members.iter().all(|member| !ids.contains(&member.id)),
-                "{ids:?}"
-            );
-            Ok(())
-        })?;
-        follow_group(world, members.len(), members.len())?;
-        // Each replacement of a young member delays the next, until the group is updated.
-        world.ok(&format!("scale pool {} --wait-timeout 150", members.len()))?;
+        follow_group(world, members.len(), 0)?;
     }
     for guest in own {
         world.changed(&guest.id)?;
