@@ -150,6 +150,7 @@ fn steps(world: &mut World, count: usize, mut once: Vec<Once>) -> Result<()> {
             && let Some((name, action)) = once.pop()
         {
             action(world).with_context(|| format!("{name} after step {step}"))?;
+            flows::check(world).with_context(|| format!("the flows after {name}"))?;
         }
         if step % STEPS_BETWEEN_FULL_CHECKS == 0 || step == count {
             check::everything(world).with_context(|| format!("after step {step}"))?;

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
 
-use super::check;
 use super::guests::{self, has_own_disk, is_own};
 use super::model::Guest;
 use super::world::{HOSTS, Played, World, or_skip};
+use super::{check, flows};
 
 fn host(world: &World, guest: &Guest) -> Result<String> {
     world.field(&format!("show {}", guest.name), "node_name")
@@ -46,6 +46,8 @@ pub fn maintain(world: &mut World) -> Result<Played> {
     world.admin(&format!("node maintain {from} --wait-timeout 600"))?;
     ensure!(host(world, &guest)? != from, "{} has stayed", guest.name);
     check::hosts_are_clean(world)?;
+    // After their return, the flows' servers would not show that they have moved.
+    flows::check(world)?;
     world.admin(&format!("node maintain {from} --done --wait-timeout 600"))?;
     ensure!(host(world, &guest)? == from, "{} is not back", guest.name);
     check::hosts_are_clean(world)?;
