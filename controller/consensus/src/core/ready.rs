@@ -202,3 +202,56 @@ impl Core {
         self.out.restore = Some(meta);
     }
 }
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::{Config, Input, Membership, Recovered};
+
+    /// Starts member 1 of three from this hard state, and asks for its vote in term 2. Returns
+    /// whether it grants the vote, and the hard state that is durable before it answers.
+    fn ask_for_vote(stored: HardState, candidate: u64) -> (bool, HardState) {
+        let recovered = Recovered {
+            hard_state: stored,
+            snapshot: SnapshotMeta {
+                index: 1,
+                term: 1,
+                membership: Membership::of_voters([1, 2, 3]),
+            },
+            entries: Vec::new(),
+            incarnation: 1,
+        };
+        let config = Config::new(1, [1; 16], "unused");
+        let mut core = Core::new(&config, recovered, 1, 7).expect("starts");
+        let request = Message {
+            msg_type: MessageType::MsgRequestVote.into(),
+            from: candidate,
+            to: 1,
+            term: 2,
+            index: 1,
+            log_term: 1,
+            ..Message::default()
+        };
+        core.step(Input::Message {
+            from: candidate,
+            bytes: wire::encode(&request),
+        });
+        let Persist { batch, messages } = core.drain().persist.pop().expect("a write");
+        let answer = wire::decode(&messages[0].bytes).expect("an answer");
+        let synced = batch.hard_state.filter(|_| batch.must_sync);
+        (!answer.reject, synced.unwrap_or(stored))
+    }
+
+    #[test]
+    fn a6_a_member_votes_once_in_a_term_although_it_restarts() {
+        let new_member = HardState {
+            term: 1,
+            vote: 0,
+            commit: 1,
+        };
+        let (is_granted, after_vote) = ask_for_vote(new_member, 2);
+        assert!(is_granted, "the first candidate is refused");
+        let (is_granted, _) = ask_for_vote(after_vote, 3);
+        assert!(!is_granted, "the second candidate has a vote too");
+    }
+}

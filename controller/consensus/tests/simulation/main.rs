@@ -70,22 +70,6 @@ fn a1_a2_a6_hold_under_loss_reordering_duplication_partitions_crashes_and_pauses
     assert!(acked > 0 && reads > 0);
 }
 
-/// Random faults rarely stop all voters at once, and one that runs tells the others the term.
-#[test]
-fn a6_no_term_is_used_again_after_all_voters_have_crashed() {
-    for seed in seeds(10) {
-        let _named = Named(seed);
-        let mut world = World::new(seed, Faults::none());
-        world.run_for(3_000);
-        let (_, old_term) = world.leader().expect("a leader in a quiet cluster");
-        (1..=3).for_each(|id| world.crash(id));
-        (1..=3).for_each(|id| world.restart(id));
-        world.run_for(3_000);
-        let (_, new_term) = world.leader().expect("a leader after the restart");
-        assert!(new_term > old_term, "term {new_term} after {old_term}");
-    }
-}
-
 /// One of three voters has a disk with bit rot, lost writes and misdirected writes. Either its
 /// recovery detects the damage or no data was affected. All invariants hold on the other two.
 #[test]
