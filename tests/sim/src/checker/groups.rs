@@ -4,7 +4,7 @@
 use nube_state::billing::budget;
 use nube_state::cluster::operation;
 use nube_state::command::StepScalingGroup;
-use nube_state::compute::scaling_group::{FAILURES_MAX, Phase, members, plan};
+use nube_state::compute::scaling_group::{FAILURES_MAX, GroupMember, Phase, members, plan};
 use nube_state::{Command, ScalingGroup, State};
 
 use super::hold;
@@ -52,15 +52,21 @@ fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
             operation::running(state).filter(|operation| operation.instance() == Some(member));
         own.any(|operation| operation.as_backup().is_some_and(|job| !job.is_scheduled))
     };
-    let counted = || members(state, id).filter(|member| !is_backed_up(member.instance));
+    // A load balancer may select a member by its labels.
+    let drain_ms = u64::from(group.policy.drain_s) * 1000;
+    let is_draining = |member: &GroupMember| {
+        member.phase == Phase::Leaving && state.time.since_ms(member.since) < drain_ms
+    };
+    let counted = || {
+        members(state, id).filter(|member| !is_backed_up(member.instance) && !is_draining(member))
+    };
     let total = counted().count();
     let digest = group.template.digest();
     let current = counted().filter(|member| member.template == digest);
     let current = current
         .filter(|member| member.phase != Phase::Unhealthy)
         .count();
-    // Current, outdated and broken members are each limited to the size. None of them drains,
-    // because these groups have no load balancer.
+    // Current, outdated and broken members are each limited to the size.
     hold("C14", current <= desired && total <= 3 * desired, || {
         format!("{id} of size {desired} has {current} current of {total} members at {index}")
     });
