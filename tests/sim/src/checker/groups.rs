@@ -52,7 +52,7 @@ fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
             operation::running(state).filter(|operation| operation.instance() == Some(member));
         own.any(|operation| operation.as_backup().is_some_and(|job| !job.is_scheduled))
     };
-    // A load balancer may select a member by its labels.
+    // These groups have no load balancer, but a member drains if one selects it by its labels.
     let drain_ms = u64::from(group.policy.drain_s) * 1000;
     let is_draining = |member: &GroupMember| {
         member.phase == Phase::Leaving && state.time.since_ms(member.since) < drain_ms

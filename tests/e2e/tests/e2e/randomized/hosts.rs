@@ -46,7 +46,7 @@ pub fn maintain(world: &mut World) -> Result<Played> {
     world.admin(&format!("node maintain {from} --wait-timeout 600"))?;
     ensure!(host(world, &guest)? != from, "{} has stayed", guest.name);
     check::hosts_are_clean(world)?;
-    // After their return, the flows' servers would not show that they have moved.
+    // A move ends an echo server's program. The check restarts it only if its host has changed.
     flows::check(world)?;
     world.admin(&format!("node maintain {from} --done --wait-timeout 600"))?;
     ensure!(host(world, &guest)? == from, "{} is not back", guest.name);
