@@ -27,7 +27,7 @@ const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PAUSE_PER_FLUSH_TIME: u32 = 20;
 /// While no row changes, the store follows the time and the index only this often, so that an idle
 /// cluster lets its disk rest. sled's own housekeeping, which always syncs, has the same interval.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_INTERVAL: Duration = Duration::from_secs(300);
 /// Rows of one batch while the store is rebuilt.
 const REBUILD_BATCH: usize = 4_096;
 /// Key of the hash over all rows, which is written with the singletons.

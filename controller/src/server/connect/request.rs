@@ -2,7 +2,7 @@
 
 use std::io::Read;
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use http::Request;
@@ -30,6 +30,10 @@ const INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// Each key, known by its hash, has one such body parsed at a time.
 static TURNS: LazyLock<Turns<Option<[u8; 32]>>> = LazyLock::new(Turns::default);
+
+/// After such a body, its key waits this many times as long as the parsing took. One key then gets
+/// at most a quarter of a core.
+const PAUSE_PER_PARSE_TIME: u32 = 3;
 
 fn too_large(limit: usize) -> Status {
     let text = format!("body: this method takes at most {limit} bytes; send less in one call");
@@ -68,7 +72,7 @@ pub async fn read(
     let credentials = request.headers().get(AUTHORIZATION);
     let caller = credentials.map(|value| blake3::hash(value.as_bytes()).into());
     let body = collect(request.into_body(), limit).await?;
-    let (is_compressed, mut message) = match format.is_stream {
+    let (is_compressed, message) = match format.is_stream {
         true => open_envelope(body)?,
         false => (is_gzip, body),
     };
@@ -78,12 +82,19 @@ pub async fn read(
     let input = method.input();
     let turn = TURNS.take(caller).await;
     let parsing = tokio::task::spawn_blocking(move || {
-        // The turn lasts as long as the work, also if the caller has gone.
-        let _turn = turn;
-        if is_compressed && !message.is_empty() {
-            message = decompress(&message, limit)?;
+        let begun = Instant::now();
+        let parsed = match is_compressed && !message.is_empty() {
+            true => decompress(&message, limit),
+            false => Ok(message),
         }
-        format.to_protobuf(input, message)
+        .and_then(|message| format.to_protobuf(input, message));
+        // The turn outlasts the work, also if the caller has gone.
+        let pause = begun.elapsed() * PAUSE_PER_PARSE_TIME;
+        tokio::spawn(async move {
+            tokio::time::sleep(pause).await;
+            drop(turn);
+        });
+        parsed
     });
     let parsed = parsing.await;
     parsed.map_err(|error| status::fault("parsing a request", &error))?
