@@ -49,6 +49,9 @@ pub enum Command {
     Reboot(instance::args::ForceChange),
     #[command(flatten)]
     Sleep(compute::sleep::Verb),
+    /// Start instances and put them to sleep at set times of the week.
+    #[command(subcommand)]
+    Timetable(compute::timetable::Verb),
     Resize(compute::resize::Resize),
     Rename(compute::update::Rename),
     Update(compute::update::Update),
@@ -314,8 +317,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Up(args) => cluster::up::run(app, args).await?,
         Command::Down(args) => cluster::up::down(app, &args).await?,
         Command::Status => cluster::status::run(app).await?,
-        Command::Launch(args) if args.dry_run => return compute::preview::run(app, args).await,
-        Command::Launch(args) => compute::launch::run(app, args).await?,
+        Command::Launch(args) => return launch(app, args).await,
         Command::Clone(args) => compute::clone::run(app, args).await?,
         Command::Identity(args) => compute::identity::run(app, args).await?,
         Command::List(args) => instance::list(app, args).await?,
@@ -325,6 +327,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Stop(args) => instance::change(app, Stop, args.change, args.force).await?,
         Command::Reboot(args) => instance::change(app, Reboot, args.change, args.force).await?,
         Command::Sleep(verb) => compute::sleep::run(app, verb).await?,
+        Command::Timetable(verb) => compute::timetable::run(app, verb).await?,
         Command::Rename(args) => compute::update::rename(app, args).await?,
         Command::Update(args) => compute::update::update(app, args).await?,
         Command::Rebuild(args) => compute::update::rebuild(app, args).await?,
@@ -370,6 +373,13 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Tunnel(args) => guest_access::tunnel::run(app, args).await?,
     }
     Ok(0)
+}
+
+async fn launch(app: &App, args: instance::args::Launch) -> Result<u8> {
+    if args.dry_run {
+        return compute::preview::run(app, args).await;
+    }
+    compute::launch::run(app, args).await.map(|()| 0)
 }
 
 async fn dispatch_vm(app: &App, command: Vm) -> Result<()> {

@@ -48,7 +48,7 @@ More help:
 pub const TOPICS: [(&str, &str); 12] = [
     (
         "Instance",
-        "launch list show start stop reboot sleep wake resize update rebuild rescue \
+        "launch list show start stop reboot sleep wake timetable resize update rebuild rescue \
          unrescue clone move delete label top identity type",
     ),
     (

@@ -50,6 +50,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         compute::metrics: metrics_service_server::MetricsServiceServer,
         identity::project: project_service_server::ProjectServiceServer,
         identity::child: child_service_server::ChildServiceServer,
+        identity::class: class_service_server::ClassServiceServer,
         network::network: network_service_server::NetworkServiceServer,
         network::subnet: subnet_service_server::SubnetServiceServer,
         network::route: route_service_server::RouteServiceServer,

@@ -17,6 +17,7 @@ pub mod token;
 pub mod totp;
 pub mod visit;
 
+use nube_state::identity::class::{assistant, exam};
 use nube_state::identity::session::Session;
 use nube_state::identity::{access_key, child, project};
 use nube_state::{AccessRole, Kind, PrincipalKind, Project, State};
@@ -29,7 +30,7 @@ use crate::wire::status;
 
 pub use permit::{KeyPermissions, Permit, permit};
 pub use rate::Rates;
-pub use rules::Rule;
+pub use rules::{Assisting, Rule};
 
 /// Metadata that names the project of a call.
 pub const PROJECT_METADATA: &str = "x-nube-project";
@@ -56,6 +57,8 @@ pub struct Caller {
     pub project: ProjectId,
     /// The role in `project`.
     pub project_role: Option<AccessRole>,
+    /// Set if the role does not suffice for the call, but the caller is one of a class's assistants.
+    pub assisting: Option<Assisting>,
 }
 
 impl Caller {
@@ -102,6 +105,18 @@ impl Caller {
             _ => self.project_role,
         };
         permissions.is_some() && permissions >= needed
+    }
+
+    /// Whether it may act on this class of the call's project, given that it may call the method.
+    pub fn may_reach_class(&self, state: &State, name: &str) -> bool {
+        let is_listed = |id| assistant::classes(state, id, self.project).any(|class| class == name);
+        self.assisting.is_none() || self.principal.is_some_and(is_listed)
+    }
+
+    /// Whether an exam in the call's project binds it. Teachers and assistants are not bound.
+    pub fn sits_exam(&self, state: &State) -> bool {
+        let supervises = self.assisting.is_some() || self.project_role == Some(AccessRole::Admin);
+        !supervises && exam::is_running(state, self.project)
     }
 
     /// Whether it uses a token that a logout ends.
@@ -243,6 +258,7 @@ pub fn check(
         cell_role: None,
         project: default_project,
         project_role: None,
+        assisting: None,
     };
     let key_project = match credentials {
         Credentials::None => {

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod cluster;
 pub mod cluster_backups;
 pub mod delivery;
+pub mod handouts;
 pub mod heartbeat;
 pub mod links;
 pub mod mail;
@@ -23,6 +24,7 @@ pub mod replace;
 pub mod restores;
 pub mod scaling;
 pub mod scrub;
+pub mod timetables;
 pub mod webhook;
 
 use std::collections::BTreeMap;

@@ -166,6 +166,11 @@ fn start_loops(context: &SharedContext) -> JoinSet<()> {
             delivery::run::<reconcile::names::Checks>(shared()).boxed(),
         ),
         ("readiness", reconcile::readiness::run(shared()).boxed()),
+        ("timetables", reconcile::timetables::run(shared()).boxed()),
+        (
+            "handouts",
+            delivery::run::<reconcile::handouts::Deliveries>(shared()).boxed(),
+        ),
         ("reminders", mail::remind_and_warn(shared()).boxed()),
         ("problems", reconcile::problems::run(shared()).boxed()),
         (

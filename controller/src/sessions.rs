@@ -16,7 +16,7 @@ use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
 use nube_scheduler::{Driver, Request};
 use nube_state::Instance;
 use nube_types::ability::{Abilities, Ability};
-use nube_types::{InstanceId, NodeId, ProjectId};
+use nube_types::{InstanceId, NetworkId, NodeId, ProjectId};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tonic::Status;
@@ -43,6 +43,8 @@ pub struct HostHealth {
     pub name: String,
     /// The overlay addresses of the hosts with which this host's `WireGuard` handshakes fail.
     pub silent_peers: Vec<String>,
+    /// The networks for which the host has confirmed an exam's cut.
+    pub cut_off_networks: BTreeSet<NetworkId>,
 }
 
 impl HostHealth {
@@ -215,6 +217,17 @@ impl Agents {
     pub fn health(&self, node: NodeId) -> HostHealth {
         let health = self.with(|registry| registry.health(node));
         health.unwrap_or_default()
+    }
+
+    /// Returns whether the host is connected, and has confirmed that the network is cut off.
+    pub fn has_cut_off(&self, node: NodeId, network: NetworkId) -> bool {
+        self.with(|registry| {
+            let health = registry
+                .sessions
+                .get(&node)
+                .and_then(|session| session.health.as_ref());
+            health.is_some_and(|health| health.cut_off_networks.contains(&network))
+        })
     }
 
     /// Hosts to use only if no other fits: they cannot start such an instance, or their agent is

@@ -6,6 +6,7 @@ pub mod page;
 pub mod roster;
 pub mod status;
 pub mod stream;
+pub mod timetable;
 
 /// What a handler returns.
 pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -78,6 +78,8 @@ pub struct NetworkSpec {
     pub outside: outside::Outside,
     /// Outside names are resolved only for ports that may reach the internet.
     pub restrict_dns: bool,
+    /// An exam has removed its ways out, and the controllers want to hear when that is in force.
+    pub is_cut_off: bool,
 }
 
 /// A range, and the address in it for which every host answers as the gateway.
@@ -243,6 +245,7 @@ pub fn network(
         internet_gateway: wire.internet_gateway || wire.partial_gateway,
         project: wire.project_id.parse().ok(),
         restrict_dns: wire.restrict_dns,
+        is_cut_off: wire.cut_off,
         mtu: u16::try_from(mtu.ok_or_else(|| format!("mtu: {}", wire.mtu))?).expect("in range"),
         subnets: subnets(wire)?,
         ports,

@@ -70,6 +70,7 @@ pub(super) fn hello(
         overlay_key_next: Bytes::new(),
         problems: Vec::new(),
         silent_peers: Vec::new(),
+        cut_off_networks: Vec::new(),
         processor: crate::host::fingerprint::processor_digest(),
         // Filled in once KVM works.
         host_cpu_features: String::new(),

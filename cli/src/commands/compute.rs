@@ -19,6 +19,7 @@ pub(crate) mod resize;
 pub(crate) mod scaling_group;
 pub mod selection;
 pub(crate) mod sleep;
+pub(crate) mod timetable;
 pub(crate) mod top;
 pub(crate) mod update;
 pub(crate) mod why;

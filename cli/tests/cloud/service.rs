@@ -297,6 +297,13 @@ impl WatchService for Notes {
 
 #[tonic::async_trait]
 impl InstanceService for Notes {
+    async fn set_timetable(
+        &self,
+        _: Request<nube_proto::v1::SetTimetableRequest>,
+    ) -> Answer<Instance> {
+        Err(tonic::Status::unimplemented("no test calls it"))
+    }
+
     async fn run_command(
         &self,
         _: tonic::Request<nube_proto::v1::RunCommandRequest>,

@@ -524,6 +524,9 @@ addEventListener("online", resume);
 addEventListener("offline", () => stream.source && fail());
 addEventListener("pageshow", clearBusy);
 localizeTimes(document);
+// The server reads the times that are typed into forms in this zone.
+// biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API needs HTTPS, which `cloudctl web` lacks.
+document.cookie = `nube-zone=${LOCAL_TIME.resolvedOptions().timeZone}; path=/; samesite=lax`;
 for (const log of document.querySelectorAll(".log")) log.scrollTop = log.scrollHeight;
 if (form?.contains(byId("problem"))) byId("problem")?.focus();
 // Going back to a rejected form then loads the form, instead of asking to send it again.

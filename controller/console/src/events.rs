@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt};
-use nube_client::error::{Error, Result};
+use nube_client::error::{Error, Exit, Result};
 use nube_client::{Changes, News};
 use nube_proto::v1::{ListSshKeysRequest, WatchRequest};
 
@@ -97,6 +97,10 @@ fn heartbeats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
             let read = async { visit.client.call("read", request).await };
             match tokio::time::timeout(BEAT, read).await {
                 Ok(Ok(_)) => yield named_event("live"),
+                // An assistant may not make that read.
+                Ok(Err(error)) if visit.only_assists() && error.exit() == Exit::Forbidden && !error.is_unauthenticated() => {
+                    yield named_event("live");
+                }
                 Ok(Err(error)) => Err(last_event_name(&error))?,
                 Err(_) => {
                     visit.client.leave();

@@ -300,6 +300,7 @@ async fn authenticate(
         path: path_without_project(parts.uri.path(), project.is_some()),
         parameters: parameters.iter().map(to_owned_pair).collect(),
         notice: pending_notice(access, parts),
+        zone: zone(parts),
         warnings,
         access: Arc::clone(access),
         session,
@@ -316,6 +317,13 @@ fn path_without_project(path: &str, has_project: bool) -> String {
             .map_or("", |(_project, rest)| rest);
     }
     format!("/{rest}")
+}
+
+/// Returns the time zone that the script has put in a cookie.
+fn zone(parts: &Parts) -> jiff::tz::TimeZone {
+    let named = access::cookie(&parts.headers, "nube-zone")
+        .and_then(|name| jiff::tz::TimeZone::get(name).ok());
+    named.unwrap_or(jiff::tz::TimeZone::UTC)
 }
 
 /// Returns the notice that the last action left in a cookie.

@@ -85,7 +85,10 @@ static PLACES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
 /// Returns the tabs that the caller may open.
 pub fn tabs(visit: &Visit) -> impl Iterator<Item = &'static Tab> {
     TABS.iter().filter(|tab| {
-        let is_shown = !tab.menu.is_for_operators() || visit.has(Role::Operator);
+        let is_shown = match visit.only_assists() {
+            true => tab.menu == Menu::Classes,
+            false => !tab.menu.is_for_operators() || visit.has(Role::Operator),
+        };
         is_shown && (tab.is_offered)(visit) && tab.role.is_none_or(|role| visit.has(role))
     })
 }

@@ -15,6 +15,7 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use nube_client::error::{Error, Exit};
+use nube_present::text::capitalized;
 pub use nube_present::view::Heading;
 
 pub use self::advice::for_browser;
@@ -42,8 +43,19 @@ pub struct Problem {
 
 impl Problem {
     pub fn from_error(error: &Error) -> Self {
+        let mut lines = Vec::from_iter(error.lines().map(for_browser));
+        // The reader has just asked for the action, so the error need not name it.
+        if let Some((first, cause)) = lines.first_mut().zip(error.cause()) {
+            let rule = cause
+                .strip_prefix(&format!("{}: ", error.field()))
+                .map(for_browser);
+            *first = match rule {
+                Some(rule) => format!("{}: {rule}", capitalized(&words_of_field(error.field()))),
+                None => capitalized(&for_browser(cause)),
+            };
+        }
         Self {
-            lines: error.lines().map(for_browser).collect(),
+            lines,
             next_step: for_browser(error.next_step().unwrap_or_default()),
             field: error.field().to_owned(),
         }
@@ -55,7 +67,8 @@ impl Problem {
             return self;
         };
         if let Some(first) = self.lines.first_mut()
-            && let Some((_action, rule)) = first.split_once(&format!(": {}: ", field.name))
+            && let Some(rule) =
+                first.strip_prefix(&format!("{}: ", capitalized(&words_of_field(field.name))))
         {
             *first = rule.to_owned();
         }
@@ -65,6 +78,15 @@ impl Problem {
         }
         self
     }
+}
+
+/// Returns the name of a field without its unit, because people type other units than the API's.
+pub fn words_of_field(name: &str) -> String {
+    let units = ["_nanos", "_mib", "_ms", "_at", "_seconds"];
+    units
+        .iter()
+        .fold(name, |name, unit| name.trim_end_matches(unit))
+        .replace('_', " ")
 }
 
 /// Splits text at backticks, which messages use for names and commands. True marks such a part.

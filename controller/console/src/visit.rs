@@ -5,8 +5,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 
+use jiff::tz::TimeZone;
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_present::resource::identity::child::parse_future;
 use nube_present::text::capitalized;
 use nube_proto::rpc::Paged;
 use nube_proto::v1::{AccessRole, WhoAmIResponse};
@@ -44,6 +46,8 @@ pub struct Context {
     pub parameters: Vec<(String, String)>,
     /// What the last action reported. Each line after the first is a warning.
     pub notice: Option<String>,
+    /// The browser's time zone, or UTC if its script has not named one.
+    pub zone: TimeZone,
     pub warnings: Warnings,
     pub access: Arc<Access>,
     pub session: String,
@@ -88,6 +92,10 @@ impl Deref for Visit {
 /// The role that the API will ask for. It only decides whether a button is offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
+    /// A member, or an assistant in a student's project.
+    MemberOrAssistant,
+    /// An admin, or an assistant in the parent of a class.
+    Staff,
     Member,
     Admin,
     Operator,
@@ -128,15 +136,14 @@ impl Context {
         let parsed = (!text.is_empty()).then(|| parser(text)).transpose();
         parsed.map_err(|rule| {
             let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
-            // People type amounts and sizes in other units than the API's.
-            let words = name
-                .trim_end_matches("_nanos")
-                .trim_end_matches("_mib")
-                .trim_end_matches("_ms")
-                .trim_end_matches("_seconds")
-                .replace('_', " ");
+            let words = crate::view::words_of_field(name);
             Error::invalid(name, format!("{words} `{quoted}`: {rule}"))
         })
+    }
+
+    /// Parses a time after `after_ms` in the reader's zone, or returns `None` if the field is empty.
+    pub fn future_time(&self, name: &str, after_ms: u64) -> Result<Option<u64>> {
+        self.parse(name, |text| parse_future(text, after_ms, &self.zone))
     }
 
     /// Parses a whole number, or returns `None` if the field is empty.
@@ -166,6 +173,17 @@ impl Context {
     /// Proves that this session was given the form for `path`.
     pub fn form_token(&self, path: &str, request_id: &str) -> String {
         form_token(&self.session, path, request_id)
+    }
+
+    /// Refuses an upload that does not come from this session's form at `path`.
+    pub fn check_upload_token(&self, path: &str) -> Result<()> {
+        let token = self.form_token(&self.link(path), &self.request_id());
+        match crate::access::is_same(&self.get("_token"), &token) {
+            true => Ok(()),
+            false => Err(Error::failed(
+                "This form is from an earlier login. Reload the page.",
+            )),
+        }
     }
 
     /// Returns a link within the page's project. A path that names a project is kept.
@@ -215,10 +233,19 @@ impl Context {
         !self.who.parent_name.is_empty()
     }
 
+    /// Returns whether the caller may see nothing here but the classes in which they assist.
+    pub fn only_assists(&self) -> bool {
+        self.who.project_role() == AccessRole::Assistant
+    }
+
     pub fn has(&self, role: Role) -> bool {
         let project = self.who.project_role();
         let cluster = self.who.cell_role();
         match role {
+            Role::MemberOrAssistant => {
+                self.has(Role::Member) || (self.who.assists && self.is_in_child())
+            }
+            Role::Staff => self.has(Role::Admin) || (self.who.assists && !self.is_in_child()),
             Role::Member => matches!(project, AccessRole::Member | AccessRole::Admin),
             Role::Admin => project == AccessRole::Admin,
             Role::Operator => matches!(cluster, AccessRole::Operator | AccessRole::Admin),
@@ -229,8 +256,8 @@ impl Context {
     /// Returns a button that is disabled, with the reason, for a caller without the role.
     pub fn button(&self, role: Role, label: impl Display, path: impl Display) -> Button {
         let needed = match role {
-            Role::Member => "Needs the member role in this project",
-            Role::Admin => "Needs the admin role in this project",
+            Role::Member | Role::MemberOrAssistant => "Needs the member role in this project",
+            Role::Admin | Role::Staff => "Needs the admin role in this project",
             Role::Operator => "Needs the operator role in the cluster",
             Role::ClusterAdmin => "Needs the admin role in the cluster",
         };
@@ -249,4 +276,8 @@ pub fn form_token(session: &str, path: &str, request_id: &str) -> String {
 /// Returns the path prefix of a project's pages.
 pub fn base_of(project: &str) -> String {
     format!("/p/{}", segment(project))
+}
+
+pub fn now_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond().unsigned_abs()
 }

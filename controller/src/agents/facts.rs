@@ -21,6 +21,8 @@ use crate::sessions::HostHealth;
 
 /// Limit on a host's problems, the commands of each problem, and its capabilities.
 const LISTED_MAX: usize = 16;
+/// No host has this many networks, so the limit only bounds what a faulty agent sends.
+const CUT_OFF_NETWORKS_MAX: usize = 16_384;
 const DRIVERS_MAX: usize = 8;
 /// Health check results per host. An instance may be a target of several load balancers.
 const VERDICTS_MAX: usize = 10_000;
@@ -145,6 +147,13 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
     HostHealth {
         processor: text(&hello.processor),
         name: text(&hello.node_name),
+        cut_off_networks: hello
+            .cut_off_networks
+            .iter()
+            .take(CUT_OFF_NETWORKS_MAX)
+            .copied()
+            .map(nube_types::NetworkId)
+            .collect(),
         overlay_address: text(&hello.overlay_address),
         silent_peers: hello
             .silent_peers

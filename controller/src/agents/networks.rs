@@ -13,6 +13,7 @@ use nube_proto::agent::v1::{
 };
 use nube_proto::networks::assemble;
 use nube_state::change_log::Item;
+use nube_state::identity::class::exam;
 use nube_state::network::security_group::{Direction, Peer};
 use nube_state::network::uplink::{self, external};
 use nube_state::network::{address, load_balancer, network, route_table, security_group, subnet};
@@ -87,7 +88,8 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
     });
     let subnets: Vec<_> = subnets.collect();
     let is_partial = subnets.iter().any(|subnet| subnet.private);
-    let is_open = !network.isolated && !external::is_revoked(state, network.id);
+    let cut_off = exam::is_running(state, network.project);
+    let is_open = !network.isolated && !cut_off && !external::is_revoked(state, network.id);
     let balancers = || listening_balancers(state, network.id);
     let settings = DesiredNetwork {
         network_id: network.id.to_string(),
@@ -96,6 +98,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         internet_gateway: is_open && !is_partial,
         partial_gateway: is_open && is_partial,
         restrict_dns: network.restrict_dns,
+        cut_off,
         project_id: network.project.to_string(),
         mtu: uplink::current(state).guest_mtu(),
         outside: outside::settings(state, network.id),

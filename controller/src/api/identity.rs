@@ -2,6 +2,7 @@
 
 pub mod access_key;
 pub(crate) mod child;
+pub(crate) mod class;
 pub(crate) mod login;
 pub(crate) mod person;
 pub mod principal;

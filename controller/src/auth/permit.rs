@@ -32,7 +32,11 @@ impl Permit {
     /// A permit for a caller that passed a project or cluster rule. Other rules give none, and the
     /// handler must use [`KeyPermissions`].
     pub(super) fn by_rule(caller: &Caller, rule: Rule) -> Option<Self> {
-        matches!(rule, Rule::Project(_) | Rule::Cluster(_)).then(|| Self {
+        matches!(
+            rule,
+            Rule::Project(_) | Rule::Assisted(..) | Rule::Cluster(_)
+        )
+        .then(|| Self {
             caller: caller.clone(),
         })
     }

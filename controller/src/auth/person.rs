@@ -1,16 +1,25 @@
 //! The roles of a person's login. Unlike an access key, it has all of them.
 
 use nube_state::identity::child;
+use nube_state::identity::class::assistant;
 use nube_state::{AccessRole, Principal, State};
 use nube_types::{PrincipalId, ProjectId};
 
-use super::{Caller, Denied, LOGIN_ENDED, Rule, find_project};
+use super::{Assisting, Caller, Denied, LOGIN_ENDED, Rule, find_project};
 
-/// Returns the principal's role in a project. Without one, any cluster role makes it a viewer.
+/// Returns the principal's role in a project. Any cluster role makes it at least a viewer.
 fn role_in(state: &State, principal: &Principal, project: ProjectId) -> Option<AccessRole> {
+    let as_operator = principal.role_at(None).map(|_| AccessRole::Viewer);
     principal
         .permissions_at(state, Some(project))
-        .or(principal.role_at(None).map(|_| AccessRole::Viewer))
+        .max(as_operator)
+}
+
+fn assists(state: &State, id: PrincipalId, project: ProjectId, place: Assisting) -> bool {
+    match place {
+        Assisting::InParent => assistant::classes(state, id, project).next().is_some(),
+        Assisting::InChild => assistant::assists_with(state, id, project),
+    }
 }
 
 /// Returns the project of a person's calls that name none.
@@ -65,10 +74,16 @@ pub(super) fn identify(
     caller.login = Some(login);
     caller.cell_role = principal.role_at(None);
     caller.project_role = role_in(state, principal, caller.project);
+    if let Rule::Assisted(needed, place) = rule
+        && caller.project_role < Some(needed)
+        && assists(state, id, caller.project, place)
+    {
+        caller.assisting = Some(place);
+    }
     // Handlers let a caller with a cluster role act in any project with its role in this one. So a
     // call that needs more than a viewer drops the cluster role, unless that role is admin.
     if !caller.is_cluster_admin()
-        && matches!(rule, Rule::Project(needed) if needed > AccessRole::Viewer)
+        && matches!(rule, Rule::Project(needed) | Rule::Assisted(needed, _) if needed > AccessRole::Viewer)
     {
         caller.cell_role = None;
     }
@@ -89,4 +104,7 @@ pub(super) fn is_still_valid(state: &State, id: PrincipalId, caller: &Caller) ->
             .is_none_or(|login| person.login(state, login).is_some())
         && principal.role_at(None) >= caller.cell_role
         && role_in(state, principal, caller.project) >= caller.project_role
+        && caller
+            .assisting
+            .is_none_or(|place| assists(state, id, caller.project, place))
 }

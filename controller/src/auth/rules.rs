@@ -18,9 +18,43 @@ pub enum Rule {
     SignedIn,
     /// This role in the call's project, or a greater one.
     Project(AccessRole),
+    /// Like [`Self::Project`], but assistants may call it too.
+    Assisted(AccessRole, Assisting),
     /// This role in the cluster, or a greater one.
     Cluster(AccessRole),
 }
+
+/// Where an assistant may call a method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Assisting {
+    /// In the parent of one of their classes. The handler limits them to those classes.
+    InParent,
+    /// In the project of one of their students.
+    InChild,
+}
+
+/// The methods that assistants may call.
+const ASSISTED: &[(&str, Assisting)] = &[
+    ("/nube.v1.ChildService/ControlChild", Assisting::InParent),
+    ("/nube.v1.ChildService/ListChildren", Assisting::InParent),
+    ("/nube.v1.ClassService/Collect", Assisting::InParent),
+    (
+        "/nube.v1.ClassService/DownloadCollection",
+        Assisting::InParent,
+    ),
+    ("/nube.v1.ClassService/GetClass", Assisting::InParent),
+    ("/nube.v1.ClassService/HandOut", Assisting::InParent),
+    ("/nube.v1.ClassService/WithdrawHandout", Assisting::InParent),
+    ("/nube.v1.ImageService/UploadBlob", Assisting::InParent),
+    ("/nube.v1.InstanceService/Exec", Assisting::InChild),
+    ("/nube.v1.InstanceService/GetInstance", Assisting::InChild),
+    ("/nube.v1.InstanceService/ListInstances", Assisting::InChild),
+    ("/nube.v1.InstanceService/OpenConsole", Assisting::InChild),
+    ("/nube.v1.InstanceService/StartInstance", Assisting::InChild),
+    ("/nube.v1.InstanceService/WakeInstance", Assisting::InChild),
+    ("/nube.v1.InstanceService/WatchInstance", Assisting::InChild),
+    ("/nube.v1.VmService/OpenScreen", Assisting::InChild),
+];
 
 impl Rule {
     /// Checks the caller's role. The error names the required one.
@@ -31,7 +65,10 @@ impl Rule {
                 let text = "only agents and controllers call this".to_owned();
                 return Err(Denied::Forbidden(text));
             }
-            Self::Project(needed) => (caller.project_role, needed, "the project"),
+            Self::Assisted(..) if caller.assisting.is_some() => return Ok(()),
+            Self::Project(needed) | Self::Assisted(needed, _) => {
+                (caller.project_role, needed, "the project")
+            }
             Self::Cluster(needed) => (caller.cell_role, needed, "the cluster"),
         };
         if held.is_some_and(|role| role >= needed) {
@@ -49,7 +86,12 @@ impl Rule {
         match row {
             Ok(index) => {
                 let (static_path, caller) = CALLERS[index];
-                Some((static_path, caller.into()))
+                let assisted = ASSISTED.iter().find(|(listed, _)| *listed == path);
+                let rule = match (caller.into(), assisted) {
+                    (Self::Project(needed), Some((_, place))) => Self::Assisted(needed, *place),
+                    (rule, _) => rule,
+                };
+                Some((static_path, rule))
             }
             Err(_) => LIBRARY.iter().find(|(listed, _)| *listed == path).copied(),
         }
@@ -86,6 +128,22 @@ impl From<v1::Caller> for Rule {
             v1::Caller::Agent => Self::Process(&[Role::Agent]),
             v1::Caller::Controller => Self::Process(&[Role::Controller]),
             v1::Caller::AgentOrController => Self::Process(&[Role::Agent, Role::Controller]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn every_assisted_method_exists_and_belongs_to_a_project() {
+        for (path, place) in ASSISTED {
+            let rule = Rule::for_path(path).map(|(_, rule)| rule);
+            assert!(
+                matches!(rule, Some(Rule::Assisted(_, listed)) if listed == *place),
+                "{path}"
+            );
         }
     }
 }

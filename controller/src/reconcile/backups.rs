@@ -150,6 +150,7 @@ mod test {
             work: Work::Backup(BackupJob {
                 name,
                 is_scheduled: false,
+                purpose: None,
                 files: None,
                 reserved: Mib(0),
                 setup: None,

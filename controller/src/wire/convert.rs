@@ -277,6 +277,7 @@ pub fn isolation(min: Option<state::Isolation>) -> v1::IsolationClass {
 
 pub fn role(role: state::AccessRole) -> v1::AccessRole {
     match role {
+        state::AccessRole::Assistant => v1::AccessRole::Assistant,
         state::AccessRole::Viewer => v1::AccessRole::Viewer,
         state::AccessRole::Member => v1::AccessRole::Member,
         state::AccessRole::Operator => v1::AccessRole::Operator,
@@ -338,7 +339,8 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
     }
 }
 
-/// Converts an event. Tenants do not see which host or controller acted, or an operator's address.
+/// Converts an event. Tenants do not see which host or controller acted, or the address of an
+/// operator or a teacher.
 pub fn event(state: &State, event: &state::Event, sees_hosts: bool) -> v1::Event {
     let kind = event.actor.split('/').next().unwrap_or_default();
     let shows_actor = sees_hosts || matches!(kind, "user" | "service");
@@ -350,6 +352,9 @@ pub fn event(state: &State, event: &state::Event, sees_hosts: bool) -> v1::Event
     } else {
         (kind.to_owned(), String::new())
     };
+    let source = Some(source)
+        .filter(|_| sees_hosts || !is_by_staff(state, event))
+        .unwrap_or_default();
     let reason = matches!(event.action.as_str(), "instance.state" | "node.state")
         .then(|| Reason::parse(&event.detail));
     let detail = match reason {
@@ -378,6 +383,18 @@ pub fn event(state: &State, event: &state::Event, sees_hosts: bool) -> v1::Event
         actor_email: id_or_empty(email(event.actor.strip_prefix("user/"))),
         resource_email: id_or_empty(email(principal_name)),
     }
+}
+
+/// Returns whether somebody who is no member of a child has acted in it, such as its teacher.
+fn is_by_staff(state: &State, event: &state::Event) -> bool {
+    let is_child = event
+        .project
+        .is_some_and(|project| state::identity::child::parent_of(state, project).is_some());
+    let actor = event
+        .actor
+        .split_once('/')
+        .and_then(|(_, name)| state::identity::principal::by_name(state, name));
+    is_child && actor.is_none_or(|actor| actor.role_at(event.project).is_none())
 }
 
 /// Returns a person's e-mail address. A tenant sees only those of the project's members.

@@ -253,6 +253,9 @@ fn team_key(team: &str) -> String {
         "-" | "--" | "–" | "—" | "?" | "n/a" | "#n/a" | "no group" | "no groups" => {
             String::new()
         }
+        // Moodle may translate its words.
+        "keine gruppe" | "keine gruppen" | "aucun groupe" | "no hay grupos" | "sin grupo"
+        | "nessun gruppo" | "nenhum grupo" | "geen groepen" => String::new(),
         // Stud.IP writes these.
         "keiner gruppe zugeordnet" | "keiner funktion oder gruppe zugeordnet" => String::new(),
         key => key.to_owned(),

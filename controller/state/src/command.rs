@@ -31,7 +31,6 @@ use crate::cluster::hash_check::CheckStateHash;
 use crate::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
 use crate::cluster::member::{RegisterMembers, RemoveMember};
 use crate::cluster::node::overcommit::{self, Overcommit};
-use crate::cluster::operation;
 use crate::cluster::operation::moves::begin;
 use crate::cluster::operation::task::{self, StartTask};
 use crate::cluster::operator::RevokeOperatorCertificates;
@@ -40,40 +39,33 @@ use crate::cluster::version::RaiseClusterVersion;
 use crate::cluster::{
     adoption, clock, hash_check, join_token, member, node, operator, roll, trust, version,
 };
-use crate::cluster::{backup_schedule, maintenance, problem};
+use crate::cluster::{backup_schedule, maintenance, operation, problem};
 use crate::compute::eviction::{FenceNode, ReplaceInstance};
 use crate::compute::exec::NoteExec;
 use crate::compute::instance::resize::ResizeInstance;
-use crate::compute::launch_template;
 use crate::compute::{eviction, exec, instance, instance_type, scaling_group};
+use crate::compute::{launch_template, timetable};
 use crate::identity::invitation::{self, InvitationKey, Invite};
-use crate::identity::person;
 use crate::identity::person::change::ChangePerson;
 use crate::identity::person::login::LogIn;
 use crate::identity::session::{self, Session};
 use crate::identity::{access_key, child, onboarding, principal, project, ssh_key};
+use crate::identity::{class, person};
 use crate::network::exposed_port::{self, ExposePort};
-use crate::network::uplink;
 use crate::network::{
     address, gateway, load_balancer, network, route_table, security_group, subnet,
 };
-use crate::network::{nat_gateway, prefix_list};
-use crate::network::{proxy, published_name};
+use crate::network::{nat_gateway, prefix_list, proxy, published_name, uplink};
 use crate::site::aws;
 use crate::site::mail::{self, ChangeMail};
 use crate::site::site::{self, RecordOrder};
-use crate::site::webhook;
-use crate::site::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
+use crate::site::webhook::{self, CreateWebhook, RecordDelivery, WebhookKey};
 use crate::storage::backup::job::Files;
 use crate::storage::backup::{self, Origin};
-use crate::storage::image::Blob;
-use crate::storage::image::{DeleteImageVersions, OfferImage};
+use crate::storage::image::{Blob, DeleteImageVersions, OfferImage};
 use crate::storage::snapshot::CreateSnapshot;
 use crate::storage::upload::NoteUpload;
-use crate::storage::volume;
-use crate::storage::{damage, displaced, restore};
-use crate::storage::{image, snapshot, upload};
-use crate::storage::{loss, stray};
+use crate::storage::{damage, displaced, image, loss, restore, snapshot, stray, upload, volume};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
 
 /// Which state an audit record is built from. A command that deletes its resource needs the state
@@ -485,4 +477,24 @@ commands! {
     202 since 4 ReleaseRoll { 0 roll: u64 } => roll::release;
     203 since 4 SetClassTemplate(c: child::template::SetClassTemplate)
         => child::template::set, After child::template::note;
+    204 since 4 ChangeClass(c: Box<class::ChangeClass>) => class::change, Before class::note;
+    /// Begins the class's collections whose deadline has come.
+    205 since 4 BeginCollections { 0 parent: ProjectId, 1 class: nube_types::Name }
+        => class::collection::begin;
+    /// Takes the steps that are due for an exam, a collection or a replaced disk.
+    206 since 4 AdvanceCoursework { 0 project: ProjectId } => class::advance;
+    207 since 4 RecordHandout(c: class::handout::RecordHandout) => class::handout::record;
+    208 since 4 ResetSeat { 0 project: ProjectId, 1 replacement: class::reset::Replacement }
+        => class::reset::start, After class::reset::note;
+    /// Ends a child now, and takes its people's access away. It is deleted after its grace time.
+    209 since 4 RemoveSeat { 0 project: ProjectId }
+        => child::seat::remove, After child::seat::note_remove;
+    /// Gives a seat another team and other people, and undoes its removal.
+    210 since 4 Reseat { 0 project: ProjectId, 1 team: String, 2 people: Vec<child::seat::Attendee> }
+        => child::seat::reseat, After child::seat::note_reseat;
+    /// `None` removes the timetable.
+    211 since 4 SetTimetable { 0 owner: timetable::Owner, 1 plan: Option<(timetable::Week, timetable::Period)> }
+        => timetable::set, After timetable::note;
+    212 since 4 AdvanceTimetable { 0 owner: timetable::Owner, 1 after: nube_types::TimestampMs, 2 next: timetable::Period }
+        => timetable::advance;
 }

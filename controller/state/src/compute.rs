@@ -51,3 +51,4 @@ pub mod isolation;
 pub mod launch_template;
 pub mod placement;
 pub mod scaling_group;
+pub mod timetable;

@@ -45,6 +45,7 @@
 
 pub mod access_key;
 pub mod child;
+pub mod class;
 pub mod invitation;
 pub mod onboarding;
 pub mod person;

@@ -318,7 +318,8 @@ fn usage(state: &State, violations: &mut Vec<String>) {
     }
 }
 
-/// D8: invoices form one chain. D9: nothing is metered while a hard limit is in force.
+/// D8: invoices form one chain. D9: nothing is metered while a hard limit is in force, or
+/// outside the hours of its class.
 fn money(state: &State, violations: &mut Vec<String>) {
     for invoice in invoice::broken_links(state) {
         violations.push(format!("D8: {} breaks the chain", invoice.document.number));
@@ -329,8 +330,7 @@ fn money(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("D8: the credit of {project} is negative"));
         }
         let mut instances = state.instances_of(project, None);
-        if budget::in_force(state, project) == Some(budget::Action::Stop)
-            && instances.any(|instance| instance.is_metered(state))
+        if budget::is_halted(state, project) && instances.any(|instance| instance.is_metered(state))
         {
             violations.push(format!("D9: {project} is metered past its hard limit"));
         }

@@ -60,6 +60,7 @@ reasons! {
     SpendingLimit = "its project reached a spending limit; see `cloudctl budget show`",
     Suspended = "the operator suspended its project",
     ProjectEnded = "it was stopped at its project's end date",
+    OutsideHours = "it starts with the next lesson of its class",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
     Moved { host, from } = "moved to {host} from {from}",
@@ -77,7 +78,7 @@ impl Reason<'_> {
     pub fn is_limit(self) -> bool {
         matches!(
             self,
-            Self::SpendingLimit | Self::Suspended | Self::ProjectEnded
+            Self::SpendingLimit | Self::Suspended | Self::ProjectEnded | Self::OutsideHours
         )
     }
 

@@ -80,6 +80,8 @@ pub struct Derived {
     pub project_members: OrdSet<(ProjectId, PrincipalId)>,
     /// The children in which each e-mail address has a seat.
     pub attendances: OrdSet<(String, ProjectId)>,
+    /// The parent and the name of each class in which an e-mail address assists.
+    pub assistances: OrdSet<(String, ProjectId, String)>,
     /// The instances that a hard limit holds asleep.
     pub held_asleep: OrdSet<InstanceId>,
     /// Instances with a deadline, by the start of their state.
@@ -237,6 +239,9 @@ impl Derived {
         }
         for child in state.children.iter() {
             derived.attendances.extend(child.attendances());
+        }
+        for class in state.classes.iter() {
+            derived.assistances.extend(class.assistances());
         }
         for request in state.requests.iter() {
             let project = &request.request.project;

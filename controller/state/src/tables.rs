@@ -31,9 +31,11 @@ use crate::compute::instance_type::InstanceType;
 use crate::compute::launch_template::{LaunchTemplate, TemplateVersion};
 use crate::compute::placement::Placement;
 use crate::compute::scaling_group::{GroupMember, ScalingGroup};
+use crate::compute::timetable::InstanceTimetable;
 use crate::identity::access_key::AccessKey;
 use crate::identity::child::Child;
 use crate::identity::child::parent::Parent;
+use crate::identity::class::{Class, Coursework};
 use crate::identity::invitation::Invitation;
 use crate::identity::person::{Approval, Person};
 use crate::identity::principal::Principal;
@@ -235,6 +237,9 @@ tables! {
     71: proxy: Proxy;
     72: published_names: PublishedName, watched;
     73: name_claims: NameClaim;
+    74: classes: Class;
+    75: coursework: Coursework;
+    76: timetables: InstanceTimetable;
 }
 
 impl State {

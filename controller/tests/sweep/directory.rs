@@ -347,6 +347,7 @@ fn entry(cluster_id: [u8; 16], number: u64) -> Envelope {
         }),
         n if n % 5 == 0 => Command::Tick(Tick { seen: Vec::new() }),
         n => Command::ImportSshKey(ImportSshKey {
+            added_by: None,
             project,
             id: SshKeyId(n),
             name: Name::new(&format!("key-{n}")).expect("a name"),

@@ -1,9 +1,12 @@
-//! The calls that read the files of a backup.
+//! The calls that read the files of a backup, or of a class's collection.
 
 use std::time::Duration;
 
 use nube_proto::v1::backup_service_client::BackupServiceClient;
-use nube_proto::v1::{BackupFiles, BackupFilesRequest, DownloadBackupFilesResponse};
+use nube_proto::v1::class_service_client::ClassServiceClient;
+use nube_proto::v1::{
+    BackupFiles, BackupFilesRequest, DownloadBackupFilesResponse, DownloadCollectionRequest,
+};
 use tonic::Streaming;
 
 use crate::Client;
@@ -37,7 +40,25 @@ impl Download {
                     .await
             }
         };
-        let parts = client.slow(FIRST_ANSWER_MAX).retry(ACTION, open).await?;
+        Self::from_parts(client.slow(FIRST_ANSWER_MAX).retry(ACTION, open).await?).await
+    }
+
+    pub async fn of_collection(
+        client: &Client,
+        request: DownloadCollectionRequest,
+    ) -> Result<Self> {
+        let open = |link| {
+            let request = request.clone();
+            async move {
+                ClassServiceClient::new(link)
+                    .download_collection(request)
+                    .await
+            }
+        };
+        Self::from_parts(client.retry("download", open).await?).await
+    }
+
+    async fn from_parts(parts: Streaming<DownloadBackupFilesResponse>) -> Result<Self> {
         let mut download = Self {
             name: String::new(),
             parts,

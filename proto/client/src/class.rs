@@ -2,10 +2,17 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
+use nube_proto::v1::image_service_client::ImageServiceClient;
+use nube_proto::v1::upload_blob_request::Message as Part;
 use nube_proto::v1::{
-    ApplyClassRequest, Child, ClassChangeKind, ClassPlan, ClassSpec, CloseProjectRequest,
-    GetProjectContentsRequest, ListChildrenRequest, Operation,
+    ApplyClassRequest, Blob, Child, Class, ClassChangeKind, ClassPlan, ClassSpec,
+    CloseProjectRequest, GetClassRequest, GetProjectContentsRequest, HandOutRequest,
+    ListChildrenRequest, Operation, UploadBlobRequest,
 };
+use nube_types::limits::{CHUNK_BYTES, HANDOUT_BYTES_MAX};
+use prost::bytes::Bytes;
+use sha2::{Digest, Sha256};
 
 use crate::Client;
 use crate::error::{Error, Result};
@@ -13,6 +20,8 @@ use crate::wait::Waiter;
 
 /// One call launches several instances, so it may take longer than others.
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
+/// The largest handout arrives in this time at 1 Mbit/s.
+const UPLOAD_MAX: Duration = Duration::from_secs(10 * 60);
 /// A plan that gets no shorter for this long is given up. It exceeds the time for which the
 /// controller waits until deleted children have made room.
 const STALL_MAX: Duration = Duration::from_secs(6 * 60);
@@ -26,6 +35,67 @@ pub async fn children(client: &Client, class_name: &str) -> Result<Vec<Child>> {
     let mut children = client.all("list children", request).await?.children;
     children.sort_by(|left, right| left.project_name.cmp(&right.project_name));
     Ok(children)
+}
+
+pub async fn get(client: &Client, class_name: &str) -> Result<Class> {
+    let request = GetClassRequest {
+        class_name: class_name.to_owned(),
+    };
+    client.call("show class", request).await
+}
+
+/// Like [`get`], but a controller of 0.4.0 gives a class that has nothing.
+pub async fn get_or_empty(client: &Client, class_name: &str) -> Result<Class> {
+    match get(client, class_name).await {
+        Err(error) if error.is_unimplemented() => Ok(Class {
+            name: class_name.to_owned(),
+            ..Class::default()
+        }),
+        class => class,
+    }
+}
+
+/// Uploads a tar archive, and hands it out as the request says.
+pub async fn hand_out(client: &Client, request: HandOutRequest, archive: Vec<u8>) -> Result<Class> {
+    let archive = Bytes::from(archive);
+    let blob = Blob {
+        sha256: format!("{:x}", Sha256::digest(&archive)),
+        size_bytes: archive.len() as u64,
+    };
+    let send = |link| {
+        let data = archive
+            .chunks(CHUNK_BYTES)
+            .map(|chunk| Part::Data(archive.slice_ref(chunk)));
+        let parts = std::iter::once(Part::Blob(blob.clone())).chain(data);
+        let requests = Vec::from_iter(parts.map(|part| UploadBlobRequest {
+            message: Some(part),
+        }));
+        async move {
+            ImageServiceClient::new(link)
+                .upload_blob(futures::stream::iter(requests))
+                .await
+        }
+        .boxed()
+    };
+    client.slow(UPLOAD_MAX).retry("hand out", send).await?;
+    client
+        .call(
+            "hand out",
+            HandOutRequest {
+                archive: Some(blob),
+                ..request
+            },
+        )
+        .await
+}
+
+/// Returns the error for files whose archive exceeds the limit of a handout.
+pub fn too_large_to_hand_out() -> Error {
+    let text = format!(
+        "a handout has at most {} MiB, when it is unpacked",
+        HANDOUT_BYTES_MAX >> 20
+    );
+    Error::usage(text).hint("split it, or put it into the template")
 }
 
 /// Returns the names of the children that the plan deletes.

@@ -47,6 +47,8 @@ pub struct Error {
 /// Structured details of a controller's error.
 #[derive(Debug)]
 struct Refusal {
+    /// The controller's own text. It is empty for an error that the client has found.
+    cause: String,
     code: Code,
     field: String,
     reason: String,
@@ -87,6 +89,7 @@ impl Error {
     /// An invalid field that the client found by itself.
     pub fn invalid(field: &str, message: impl Display) -> Self {
         let refusal = Refusal {
+            cause: String::new(),
             code: Code::InvalidArgument,
             field: field.to_owned(),
             reason: String::new(),
@@ -97,6 +100,12 @@ impl Error {
             refusal: Some(Box::new(refusal)),
             ..Self::usage(message)
         }
+    }
+
+    /// Returns the controller's own text, without the action that the message begins with.
+    pub fn cause(&self) -> Option<&str> {
+        let cause = self.refusal.as_ref().map(|refusal| refusal.cause.as_str());
+        cause.filter(|cause| !cause.is_empty() && self.message.ends_with(cause))
     }
 
     /// Adds the next step.
@@ -159,6 +168,7 @@ impl Error {
             hint,
             refusal: Some(Box::new(Refusal {
                 code: status.code(),
+                cause: status.message().to_owned(),
                 field,
                 reason,
                 metadata: details

@@ -56,8 +56,39 @@ fn wake_conditions(policy: &SleepPolicy) -> String {
     text + ", and on ssh, exec or the console"
 }
 
+/// Describes a timetable in one line.
+pub fn timetable(timetable: &nube_proto::v1::Timetable) -> String {
+    let lead = match timetable.lead_seconds {
+        0 => String::new(),
+        seconds => format!(", starting {} early", span(seconds)),
+    };
+    let between = if timetable.binding {
+        ", and not in between"
+    } else {
+        ""
+    };
+    let now = if timetable.open {
+        "running until"
+    } else {
+        "next start"
+    };
+    let (lessons, zone) = (&timetable.lessons, &timetable.time_zone);
+    format!(
+        "{lessons} in {zone}{lead}{between}; {now} {}",
+        time(timetable.until_ms)
+    )
+}
+
 /// Adds the sleep policy and the sleep state to an instance's details.
 pub(crate) fn describe(fields: Fields, instance: &Instance) -> Fields {
+    let fields = fields.with(
+        "timetable",
+        instance
+            .timetable
+            .as_ref()
+            .map(timetable)
+            .unwrap_or_default(),
+    );
     let Some(sleep) = &instance.sleep else {
         return fields;
     };

@@ -54,6 +54,7 @@ impl Cluster {
         anyhow::ensure!(cluster.state.networks.update(&NETWORK, widen), "no network");
         cluster.commit(image()?)?;
         cluster.commit(Command::ImportSshKey(ImportSshKey {
+            added_by: None,
             project: PROJECT,
             id: KEY,
             name: name("me")?,

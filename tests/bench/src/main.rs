@@ -11,6 +11,7 @@ mod billing;
 mod class;
 mod clones;
 mod cluster;
+mod collection;
 mod compressed;
 mod console;
 mod containers;
@@ -86,6 +87,7 @@ enum Part {
     RemotePorts,
     ScalingGroup,
     Class,
+    Collection,
     /// Requests through a published name against HAProxy set up by hand, and publishing among many
     Names,
     /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
@@ -122,6 +124,7 @@ fn main() -> anyhow::Result<()> {
         Part::Fleet => runtime.block_on(fleet::run(args.quick))?,
         Part::RemotePorts => runtime.block_on(remote_ports::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
+        Part::Collection => collection::run(args.quick)?,
         Part::Class => class::run(args.quick)?,
         Part::Names => names::run(args.quick)?,
         Part::Neighbors => neighbors::run(args.quick)?,

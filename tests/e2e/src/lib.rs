@@ -2,6 +2,7 @@
 
 pub mod boot_snapshot;
 pub mod browser;
+pub mod class;
 pub mod disk;
 pub mod doctor;
 pub mod foreign;
@@ -12,6 +13,7 @@ pub mod mirror;
 pub mod openssh;
 pub mod outsider;
 pub mod registry;
+pub mod resolver;
 pub mod screen;
 pub mod user_data;
 pub mod web;

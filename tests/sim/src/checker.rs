@@ -9,6 +9,7 @@ pub mod calls;
 pub mod data;
 pub mod groups;
 mod hosts;
+pub mod hours;
 mod networks;
 pub mod reference;
 pub mod registers;

@@ -3,6 +3,7 @@
 
 pub mod billing;
 mod children;
+mod classes;
 mod draw;
 pub mod groups;
 mod names;

@@ -28,6 +28,10 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "a guest's own shell, with constant text",
     ),
     (
+        "tests/e2e/src/class.rs",
+        "a guest's own shell, with a test's text",
+    ),
+    (
         "tests/stock/src/checks/neighbor.rs",
         "the stock host's own shell, with that host's address",
     ),

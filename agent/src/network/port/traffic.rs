@@ -193,6 +193,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
     };
     NetworkSpec {
         restrict_dns: false,
+        is_cut_off: false,
         id: ports[0].1.network,
         number: ports[0].1.network_number,
         name: Name::new("lab").expect("a name"),

@@ -51,6 +51,7 @@ fn spec() -> NetworkSpec {
     };
     NetworkSpec {
         restrict_dns: false,
+        is_cut_off: false,
         id: NetworkId(1),
         number: 1,
         name: Name::new("lab").expect("a name"),

@@ -31,6 +31,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
     };
     NetworkSpec {
         restrict_dns: false,
+        is_cut_off: false,
         id: port.network,
         number: port.network_number,
         name: Name::new("net").expect("a name"),

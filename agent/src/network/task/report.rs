@@ -35,7 +35,19 @@ impl Task {
     pub async fn settle(&mut self) -> bool {
         let is_complete = self.apply_differences().await;
         failure::track(RULES, &self.failure.take().map_or(Ok(()), Err));
+        self.confirm_cuts(is_complete);
         is_complete
+    }
+
+    /// Tells the controllers which networks are cut off. After an incomplete pass, it adds none.
+    fn confirm_cuts(&self, is_complete: bool) {
+        let cut_off = self.desired.specs().values().filter(|spec| spec.is_cut_off);
+        let mut ids = Vec::from_iter(cut_off.map(|spec| spec.id.0));
+        self.parts.hello.send_if_modified(|hello| {
+            ids.retain(|id| is_complete || hello.cut_off_networks.contains(id));
+            let before = std::mem::replace(&mut hello.cut_off_networks, ids);
+            before != hello.cut_off_networks
+        });
     }
 
     /// Counts a step's changes or notes its error. Returns whether it succeeded.

@@ -3,17 +3,20 @@
 mod access;
 pub mod args;
 mod create;
+mod reset;
 mod selection;
+mod term;
 
 use futures::{StreamExt, stream};
 use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, class};
-use nube_present::resource::identity::child::{classes, links, title};
+use nube_present::resource::identity::child::{classes, earlier_end, links, title};
 use nube_present::text::plural;
 use nube_proto::v1::{
     Child, ChildAction, ChildState, ControlChildRequest, SetClassTemplateRequest,
 };
+use nube_types::limits::REPLACED_DISK_DAYS;
 use serde_json::json;
 
 use self::args::Class as Verb;
@@ -38,34 +41,43 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
             })
         }
         Verb::Show(students) => child::print(app, select(client, &students).await?, table::list),
-        Verb::Start(students) => {
+        Verb::Start(students) => power(app, client, &students, ChildAction::Start, "start").await,
+        Verb::Sleep(students) => power(app, client, &students, ChildAction::Sleep, "sleep").await,
+        Verb::Stop(students) => power(app, client, &students, ChildAction::Stop, "stop").await,
+        Verb::Reset {
+            students,
+            undo,
+            since,
+            discard,
+            confirm,
+        } => {
             let children = select(client, &students).await?;
-            control(app, client, &children, ChildAction::Start, "start").await
+            let action = match (undo, discard) {
+                (true, _) => ChildAction::UndoReset,
+                (_, true) => ChildAction::Reset,
+                _ => ChildAction::ResetKeepingDisk,
+            };
+            confirm::ask(confirm, &reset_loss(&children, action), &students.class)?;
+            control(app, client, &children, (action, since), "reset").await
         }
-        Verb::Sleep(students) => {
-            let children = select(client, &students).await?;
-            control(app, client, &children, ChildAction::Sleep, "sleep").await
-        }
-        Verb::Stop(students) => {
-            let children = select(client, &students).await?;
-            control(app, client, &children, ChildAction::Stop, "stop").await
-        }
-        Verb::Reset { students, confirm } => {
-            let children = select(client, &students).await?;
-            let loss = format!("the server's files in {}", describe(&children));
-            confirm::ask(confirm, &loss, &students.class)?;
-            control(app, client, &children, ChildAction::Reset, "reset").await
-        }
+        Verb::Term(verb) => term::run(app, client, verb).await,
         Verb::Template(args) => change_template(app, client, args).await,
-        Verb::Update { students, settings } => {
+        Verb::Update {
+            students,
+            settings,
+            confirm,
+        } => {
             child::require_change(&settings)?;
             let children = select(client, &students).await?;
+            if let Some(effect) = earlier_end(&children, &settings.limits()) {
+                confirm::ask_at_terminal(confirm, &effect, &students.class)?;
+            }
             let update =
                 async |child: &Child| child::update(client, &child.project_id, &settings).await;
             change_each(app, client, &children, "updated", update).await
         }
         Verb::Delete { students, confirm } => {
-            let children = select(client, &students).await?;
+            let children = selection::select_with_removed(client, &students).await?;
             let loss = format!("{} with all contents", describe(&children));
             confirm::ask(confirm, &loss, &students.class)?;
             let delete = async |child: &Child| class::delete(client, child).await;
@@ -86,8 +98,11 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
 async fn change_template(app: &App, client: &Client, args: args::Template) -> Result<()> {
     let children = selection::whole_class(client, &args.class).await?;
     if args.reset {
-        let loss = format!("the server's files in {}", describe(&children));
-        confirm::ask(args.confirm, &loss, &args.class)?;
+        confirm::ask(
+            args.confirm,
+            &reset_loss(&children, ChildAction::ResetKeepingDisk),
+            &args.class,
+        )?;
     }
     let image = match args.from {
         Some(server) => {
@@ -108,12 +123,34 @@ async fn change_template(app: &App, client: &Client, args: args::Template) -> Re
     };
     let changed = client.call("change template", request).await?;
     match args.reset {
-        true => control(app, client, &children, ChildAction::Reset, "reset").await,
+        true => {
+            control(
+                app,
+                client,
+                &children,
+                (ChildAction::ResetKeepingDisk, None),
+                "reset",
+            )
+            .await
+        }
         false => app.output.line(
             &changed,
             "changed the template; the servers stay until you reset them",
         ),
     }
+}
+
+fn reset_loss(children: &[Child], action: ChildAction) -> String {
+    let when = match action {
+        ChildAction::Reset => String::new(),
+        ChildAction::UndoReset => format!(
+            " since the reset, after {REPLACED_DISK_DAYS} days in which another undo brings them back"
+        ),
+        _ => format!(
+            ", after {REPLACED_DISK_DAYS} days in which `class reset --undo` brings them back"
+        ),
+    };
+    format!("the server's files in {}{when}", describe(children))
 }
 
 /// Describes the children for a confirmation. It names teams, because one person's address selects
@@ -133,17 +170,25 @@ async fn control(
     app: &App,
     client: &Client,
     children: &[Child],
-    action: ChildAction,
+    (action, since_ms): (ChildAction, Option<u64>),
     verb: &str,
 ) -> Result<()> {
     let client = client.slow(LAUNCH_ATTEMPT_MAX);
+    let resets = reset::Watcher::new(&client);
     let send = async |child: &Child| {
         let request = ControlChildRequest {
             request_id: client.request_id(),
             child: child.project_id.clone(),
             action: action.into(),
+            since_ms: since_ms.unwrap_or(0),
         };
-        client.call(verb, request).await
+        let changed = client.call(verb, request).await?;
+        match action {
+            ChildAction::ResetKeepingDisk | ChildAction::UndoReset if changed.resetting => {
+                resets.until_done(&changed).await
+            }
+            _ => Ok(()),
+        }
     };
     change_each(app, &client, children, &format!("{verb} requested"), send).await
 }
@@ -193,4 +238,15 @@ async fn change_each<T>(
         Some(hint) => error.hint(hint),
         None => error,
     })
+}
+
+async fn power(
+    app: &App,
+    client: &Client,
+    students: &args::Students,
+    action: ChildAction,
+    verb: &str,
+) -> Result<()> {
+    let children = select(client, students).await?;
+    control(app, client, &children, (action, None), verb).await
 }

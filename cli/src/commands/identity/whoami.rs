@@ -43,6 +43,7 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
 fn describe_role(access_role: AccessRole, cluster: bool) -> String {
     let meaning = match (access_role, cluster) {
         (AccessRole::Unspecified, _) => return "no role".to_owned(),
+        (AccessRole::Assistant, _) => "helps with some classes; see `cloudctl class list`",
         (AccessRole::Viewer, _) => "reads everything",
         (AccessRole::Member, _) => "reads, creates, changes and deletes",
         (AccessRole::Operator, _) => "hosts, controllers, events; reads every project",

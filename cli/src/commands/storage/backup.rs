@@ -1,7 +1,7 @@
 //! The `backup` commands, for disks. `cluster::backup` is for the cluster's state.
 
 pub mod args;
-mod files;
+pub mod files;
 #[cfg(test)]
 mod test;
 

@@ -5,3 +5,4 @@ pub(crate) mod instance_type;
 pub(crate) mod launch;
 pub(crate) mod launch_template;
 pub(crate) mod scaling_group;
+pub mod timetable;

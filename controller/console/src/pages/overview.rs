@@ -30,6 +30,12 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
+    if visit.only_assists() {
+        return match visit.is_in_child() {
+            true => student::show_to_assistant(&visit).await,
+            false => super::identity::class::list(visit).await,
+        };
+    }
     let project = project::get(&visit, String::new()).await?;
     if visit.is_in_child() && !visit.has(Role::Admin) {
         return student::show(&visit, &project).await;

@@ -2,6 +2,18 @@
 
 /// Phrases and their replacements, applied in this order. A `*` stands for any text.
 const PHRASES: &[(&str, &str)] = &[
+    ("with `cloudctl class open`", "under its Hours tab"),
+    ("`cloudctl class start` starts", "the Start button starts"),
+    ("`cloudctl class reset*`", "the Reset button"),
+    ("with `cloudctl class delete`", "with its Delete button"),
+    (
+        "with `cloudctl class assistant`",
+        "under the class's Assistants tab",
+    ),
+    (
+        "with `cloudctl class template --reset`",
+        "and reset its servers",
+    ),
     ("see `cloudctl budget show`", "see Billing, then Budget"),
     ("`cloudctl budget show`", "the Budget tab under Billing"),
     ("with `cloudctl budget set`", "under Billing, then Budget"),
@@ -85,7 +97,33 @@ pub fn for_browser(text: &str) -> String {
             text = replaced(&text, phrase, advice).unwrap_or(text);
         }
     }
-    with_servers(&text)
+    with_servers(&with_plain_quota(text))
+}
+
+/// The API's names of quotas, and the console's.
+const QUOTAS: [(&str, &str); 8] = [
+    ("vcpus", "vCPUs"),
+    ("memory_mib", "memory (MiB)"),
+    ("disk_mib", "disk space (MiB)"),
+    ("image_mib", "space for images (MiB)"),
+    ("ssh_keys", "SSH keys"),
+    ("exposed_ports", "exposed ports"),
+    ("names", "web addresses"),
+    ("addresses", "public addresses"),
+];
+
+fn with_plain_quota(text: String) -> String {
+    let reworded = text.split_once("quota of ").and_then(|(before, rest)| {
+        let (resource, after) = rest.split_once(" exceeded: ")?;
+        let words = QUOTAS
+            .iter()
+            .find(|(name, _)| *name == resource)
+            .map_or(resource, |(_, words)| words);
+        Some(format!(
+            "{before}the quota for {words} is too small: {after}"
+        ))
+    });
+    reworded.unwrap_or(text)
 }
 
 /// The console says "server" for what the API calls an instance. Names and commands stay as they are.
@@ -177,6 +215,22 @@ mod test {
             "an instance's disk: stop an instance `instance`, or my-instance. Instances stay";
         let reworded = "a server's disk: stop a server `instance`, or my-instance. Servers stay";
         assert_eq!(for_browser(text), reworded);
+    }
+
+    #[test]
+    fn a_refusal_is_a_sentence_without_the_action_or_the_apis_names() {
+        let shown = |status: tonic::Status| {
+            Problem::from_error(&Error::from_status("log in", &status)).lines
+        };
+        let full = tonic::Status::resource_exhausted("quota of disk_mib exceeded: 1 asked for");
+        assert_eq!(
+            shown(full),
+            ["The quota for disk space (MiB) is too small: 1 asked for"]
+        );
+        assert_eq!(
+            shown(tonic::Status::not_found("project `school` not found")),
+            ["Project `school` not found"]
+        );
     }
 
     #[test]

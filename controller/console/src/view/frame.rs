@@ -82,12 +82,15 @@ impl Frame<'_> {
         crate::assets::icon!("circle-user")
     }
 
-    /// Returns the way back from a child project, for a person who administers its parent.
+    /// Returns the way back from a child project, for its teacher or an assistant.
     fn parent_classes(&self) -> Option<String> {
         let who = &self.visit.who;
         let mut roles = who.person.iter().flat_map(|person| &person.roles);
         roles
-            .any(|role| role.project_name == who.parent_name && role.role() == AccessRole::Admin)
+            .any(|role| {
+                role.project_name == who.parent_name
+                    && (role.role() == AccessRole::Admin || who.assists)
+            })
             .then(|| base_of(&who.parent_name) + "/classes")
     }
 
@@ -109,7 +112,12 @@ impl Frame<'_> {
 
     /// Returns the URL of the event stream that refreshes this page.
     fn events(&self) -> String {
-        let kinds = self.page.kinds.iter().map(|kind| ("kind", *kind));
+        let watched = self
+            .page
+            .kinds
+            .iter()
+            .filter(|_| !self.visit.only_assists());
+        let kinds = watched.map(|kind| ("kind", *kind));
         let all = ("all", if self.page.all_projects { "1" } else { "" });
         self.visit.link(&with_query("/events", kinds.chain([all])))
     }

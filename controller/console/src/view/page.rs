@@ -21,6 +21,8 @@ pub struct Page {
     pub every_seconds: u32,
     /// Whether the page is never refreshed, because a GET would show something else.
     pub is_fixed: bool,
+    /// The page follows the closing of an account, so the end of the login is no fault.
+    pub ends_login: bool,
 }
 
 impl Page {

@@ -9,6 +9,7 @@ use nube_proto::agent::v1::{
 };
 use nube_proto::agent::v1::{NameLogin, ProxiedName};
 use nube_state::AddressTarget;
+use nube_state::identity::class::exam;
 use nube_state::network::exposed_port::{self, ExposedPort};
 use nube_state::network::proxy;
 use nube_state::network::published_name::{self, claim};
@@ -27,6 +28,18 @@ fn text(address: u32) -> String {
 /// Returns the overlay address of a host through which outside traffic passes.
 pub(super) fn edge(state: &State, node: NodeId) -> Option<String> {
     state.nodes.get(&node)?.facts.overlay_address.map(text)
+}
+
+/// Returns the addresses of hosts and controllers, in each family that guests can reach.
+fn closed_addresses(state: &State, has_ipv6: bool, has_lan: bool) -> BTreeSet<IpAddr> {
+    let survey = &uplink::current(state).survey;
+    let hosts = survey.hosts.values().flat_map(|host| &host.addresses);
+    let is_reachable = |address: &&IpAddr| if address.is_ipv6() { has_ipv6 } else { has_lan };
+    hosts
+        .chain(&survey.controllers)
+        .filter(is_reachable)
+        .copied()
+        .collect()
 }
 
 /// Returns a network's connections to the outside, or `None` if it has none.
@@ -51,29 +64,14 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
                 None => Some(Way::OnLink(true)),
             },
         });
-    // Close the addresses of hosts and controllers, in each family that guests can reach.
-    let mut closed = BTreeSet::<IpAddr>::new();
-    if has_ipv6 || lan.is_some() {
-        let hosts = uplink
-            .survey
-            .hosts
-            .values()
-            .flat_map(|host| &host.addresses);
-        closed.extend(hosts.chain(&uplink.survey.controllers).filter(|address| {
-            if address.is_ipv6() {
-                has_ipv6
-            } else {
-                lan.is_some()
-            }
-        }));
-    }
+    let closed = closed_addresses(state, has_ipv6, lan.is_some());
     let network = state.networks.get(&id)?;
     let denied = network.closed().map(|(direction, ipv6)| Denied {
         egress: direction == Direction::Egress,
         ipv6,
     });
     let (proxy_edge, names) = names(state, id).unwrap_or_default();
-    let outside = Outside {
+    let mut outside = Outside {
         denied: denied.collect(),
         nat_routes: nat_routes(state, network),
         ports: exposed_port::owned_by(state, (Kind::Network, id.0))
@@ -96,6 +94,12 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
             .collect(),
         blocks_mail: mail::is_blocked(state, network.project),
     };
+    if exam::is_running(state, network.project) {
+        outside.nat_routes.clear();
+        outside.ports.clear();
+        outside.names.clear();
+        outside.proxy_edge.clear();
+    }
     (outside != Outside::default()).then_some(outside)
 }
 

@@ -18,6 +18,7 @@ use nube_proto::v1;
 use nube_proto::v1::exec_request::Message as ClientMessage;
 use nube_proto::v1::exec_response::Message as Answer;
 use nube_state::compute::exec::NoteExec;
+use nube_state::compute::instance::admission::{self, Action};
 use nube_state::{Command, Instance, InstanceState};
 use nube_types::InstanceId;
 use tokio::sync::mpsc;
@@ -26,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::serial::deleted;
-use super::stream::{find, open};
+use super::stream::{check_no_exam, find, open};
 use crate::api::mutate;
 use crate::auth::Caller;
 use crate::context::SharedContext;
@@ -119,6 +120,27 @@ impl Session {
         }
     }
 
+    /// Returns when an exam begins, or the instance is held asleep, which would leave the client
+    /// waiting without a word.
+    async fn interruption(&self) -> Status {
+        loop {
+            tokio::time::sleep(POLL_EVERY).await;
+            let state = self.context.views.now();
+            let held = state
+                .instances
+                .get(&self.instance)
+                .filter(|instance| instance.is_held_asleep());
+            if let Some(Err(refusal)) =
+                held.map(|instance| admission::check(&state, instance, Action::Connect))
+            {
+                return status::from_refusal(&refusal);
+            }
+            if let Err(refused) = check_no_exam(&state, &self.caller) {
+                return refused;
+            }
+        }
+    }
+
     /// Waits for the client's command or copy, audits it, and relays both directions until it ends.
     async fn serve(
         &self,
@@ -129,8 +151,13 @@ impl Session {
         let second = timeout(COMMAND_WITHIN, client.try_next()).await;
         let second =
             second.map_err(|_| Status::deadline_exceeded("no command was received in time"))??;
+        let second = second.and_then(|request| request.message);
+        let has_terminal = matches!(&second, Some(ClientMessage::Command(command)) if command.terminal_size.is_some());
+        if !has_terminal {
+            check_no_exam(&self.context.views.now(), &self.caller)?;
+        }
         let mut message = StreamDown::default();
-        match second.and_then(|request| request.message) {
+        match second {
             Some(ClientMessage::Command(requested)) => {
                 command::check(&requested)?;
                 let program = requested.arguments.first().map_or("", String::as_str);
@@ -151,6 +178,8 @@ impl Session {
         tokio::select! {
             broken = forward_input(client, down) => Err(broken),
             ended = forward_output(up, answers) => ended,
+            // A terminal outlasts a hold, so that its editor is still open afterwards.
+            cause = self.interruption(), if !has_terminal => Err(cause),
         }
     }
 

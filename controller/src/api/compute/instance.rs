@@ -9,6 +9,7 @@ use nube_proto::v1;
 use nube_proto::v1::instance_service_server::InstanceService;
 use nube_state::command::{ChangeInstance, PowerAction};
 use nube_state::compute::instance::sleep::Request::{Sleep, SleepUntilWoken, Wake};
+use nube_state::compute::timetable::Owner;
 use nube_state::{Command, InstanceState, Outcome, State};
 use nube_types::InstanceId;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,6 +21,7 @@ use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;
+use crate::wire::timetable;
 use crate::wire::{Reply, convert, page, status};
 
 pub struct Service {
@@ -262,6 +264,31 @@ impl InstanceService for Service {
         changed(&done, &permit)
     }
 
+    async fn set_timetable(
+        &self,
+        request: Request<v1::SetTimetableRequest>,
+    ) -> Reply<v1::Instance> {
+        let (permit, change) = mutate::take(request)?;
+        let find = |state: &State| {
+            resolve::instance(state, permit.project, &change.instance).map(|instance| instance.id)
+        };
+        let set = |state: &State| {
+            let plan = change
+                .timetable
+                .as_ref()
+                .map(|requested| timetable::read(requested, state.time));
+            let owner = Owner::Instance(permit.project, find(state)?);
+            Ok(Command::SetTimetable(owner, plan.transpose()?))
+        };
+        let state = mutate(&self.context, &change, &permit, set).await?.state;
+        let instance = resolve::by_id(&state, find(&state)?)?;
+        Ok(Response::new(convert::instance(
+            &state,
+            instance,
+            permit.sees_hosts(),
+        )))
+    }
+
     async fn wake_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
@@ -372,7 +399,7 @@ impl InstanceService for Service {
         request: Request<Streaming<v1::TunnelRequest>>,
     ) -> Reply<Self::OpenTunnelStream> {
         let (caller, messages) = auth::take(request)?;
-        let tunnel = stream::tunnel(&self.context, caller.project, messages).await?;
+        let tunnel = stream::tunnel(&self.context, caller, messages).await?;
         Ok(Response::new(tunnel))
     }
 }

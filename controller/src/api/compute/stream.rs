@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use crate::api::resolve;
+use crate::auth::Caller;
 use crate::context::{Context, SharedContext};
 use crate::sessions::attach::{Attached, Down, FromGuest};
 use crate::wire::status;
@@ -80,10 +81,19 @@ fn traffic(state: &State, instance: &Instance, kind: &Kind) -> Option<StreamTraf
     })
 }
 
+/// Refuses a stream that can carry files to a student who sits an exam.
+pub(super) fn check_no_exam(state: &State, caller: &Caller) -> Result<(), Status> {
+    let text = "during an exam, only the terminal and the screen are open";
+    match caller.sits_exam(state) {
+        true => Err(status::precondition("EXAM", text.to_owned())),
+        false => Ok(()),
+    }
+}
+
 /// Opens a tunnel between the client and a TCP port of the guest.
 pub async fn tunnel(
     context: &SharedContext,
-    project: ProjectId,
+    caller: Caller,
     mut client: Streaming<v1::TunnelRequest>,
 ) -> Result<BoxStream<v1::TunnelResponse>, Status> {
     use v1::tunnel_request::Message;
@@ -99,7 +109,8 @@ pub async fn tunnel(
     if open_request.wait_ms > WAIT_MS_MAX {
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
-    let instance = find(context, project, &open_request.instance).await?;
+    let instance = find(context, caller.project, &open_request.instance).await?;
+    check_no_exam(&context.views.now(), &caller)?;
     let wait_ms = open_request.wait_ms;
     let probe = open_request.knock;
     let half_close = open_request.half_close;
@@ -131,7 +142,7 @@ pub async fn tunnel(
     };
     let data = data.chain(rest);
     // A move or a revoked SSH key ends the response with an error.
-    let revoked = interruption(Arc::clone(context), instance, port);
+    let revoked = interruption(Arc::clone(context), caller, instance, port);
     let data = Box::pin(data);
     let mut revoked = Box::pin(revoked);
     let data = async_stream::try_stream! {
@@ -153,9 +164,14 @@ pub async fn tunnel(
     Ok(Box::pin(first.chain(data).map(response)))
 }
 
-/// Returns when a tunnel must end: its host no longer has the instance, or an SSH key was revoked.
-/// Which key a session has used is not visible from outside.
-async fn interruption(context: SharedContext, instance: Instance, port: u32) -> Status {
+/// Returns when a tunnel must end: an exam begins, its host no longer has the instance, or an SSH
+/// key was revoked. Which key a session has used is not visible from outside.
+async fn interruption(
+    context: SharedContext,
+    caller: Caller,
+    instance: Instance,
+    port: u32,
+) -> Status {
     let revocations = |instance: &Instance| {
         instance
             .key_changes
@@ -168,6 +184,9 @@ async fn interruption(context: SharedContext, instance: Instance, port: u32) -> 
     drop(instance);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Err(refused) = check_no_exam(&context.views.now(), &caller) {
+            return refused;
+        }
         let (reason, text) = match context.views.now().instances.get(&id) {
             Some(now) if now.node != node => (
                 "INSTANCE_MOVED",
@@ -201,7 +220,7 @@ async fn send_down(mut client: Streaming<v1::TunnelRequest>, down: Down) {
 /// before they respond. `server::revocation` covers request and response bodies.
 pub fn guarded<T: Send + 'static>(
     context: crate::context::SharedContext,
-    caller: crate::auth::Caller,
+    caller: Caller,
     mut stream: futures::stream::BoxStream<'static, Result<T, Status>>,
 ) -> futures::stream::BoxStream<'static, Result<T, Status>> {
     const EVERY: std::time::Duration = std::time::Duration::from_secs(2);

@@ -4,6 +4,7 @@ use nube_proto::v1;
 use nube_proto::v1::access_key_service_server::AccessKeyService;
 use nube_state::cluster::version;
 use nube_state::command::CreateAccessKey;
+use nube_state::identity::class::assistant;
 use nube_state::identity::session::Session;
 use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, PrincipalKind, State};
 use nube_types::limits::{ACCESS_KEY_TTL_SECONDS_MAX, ACCESS_KEY_TTL_SECONDS_MIN};
@@ -413,6 +414,12 @@ impl AccessKeyService for Service {
             site: Some(convert::site::profile(&state, false)),
             parent_name: convert::child::parent_name(&state, caller.project),
             may_have_children: state.parents.get(&caller.project).is_some(),
+            assists: person.is_some_and(|person| {
+                assistant::classes(&state, person.id, caller.project)
+                    .next()
+                    .is_some()
+                    || assistant::assists_with(&state, person.id, caller.project)
+            }),
             project_role: role_number(caller.project_role),
             cell_role: role_number(caller.cell_role),
             actor: caller.actor,

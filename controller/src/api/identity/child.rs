@@ -23,7 +23,7 @@ use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
 use crate::auth::token::Token;
 use crate::auth::{self, Caller};
-use crate::context::SharedContext;
+use crate::context::{Context, SharedContext};
 use crate::wire::{Reply, convert, field, page, status};
 
 /// The default limit of invitations leaves room for teams, and for links that expire unused.
@@ -39,9 +39,15 @@ fn full_name(state: &State, parent: ProjectId, name: &str) -> String {
     format!("{}.{name}", account::project_name(state, parent))
 }
 
-/// Finds a child of `parent` by its id, its full name, or its name without the parent's prefix.
-fn find<'a>(state: &'a State, parent: ProjectId, reference: &str) -> Result<&'a Child, Status> {
+/// Finds a child of the caller's project by its id, its full name, or its name without the parent's
+/// prefix.
+pub(super) fn find<'a>(
+    state: &'a State,
+    caller: &Caller,
+    reference: &str,
+) -> Result<&'a Child, Status> {
     resolve::required("child", reference)?;
+    let parent = caller.project;
     let own_child = |name: &str| {
         state
             .children
@@ -49,34 +55,61 @@ fn find<'a>(state: &'a State, parent: ProjectId, reference: &str) -> Result<&'a 
     };
     own_child(reference)
         .or_else(|| own_child(&full_name(state, parent, reference)))
+        .filter(|child| caller.may_reach_class(state, class_name(child)))
         .ok_or_else(|| status::not_found("child project", reference))
 }
 
-impl Service {
-    /// Converts a child, and adds the links of the caller's own open invitations that were not mailed.
-    fn shown(&self, state: &State, caller: &Caller, child: &Child) -> v1::Child {
-        let mut message = convert::child::child(state, child, caller.sees_hosts());
-        // A link from a cluster admin proves its address, so nobody else may see it.
-        let own_links = invitation::of_scope(state, Some(child.project)).filter(|invitation| {
-            let spec = &invitation.spec;
-            invitation.is_open(state) && !spec.is_mailed && spec.sender == caller.principal
-        });
-        for invitation in own_links {
-            let mut people = message.people.iter_mut();
-            if let Some(invited) = people.find(|person| person.email == invitation.spec.email) {
-                let token = Token::Invitation(invitation.spec.key);
-                invited.invitation_url = self.context.link(state, token);
-            }
-        }
-        message
-    }
+fn class_name(child: &Child) -> &str {
+    child.seat.as_ref().map_or("", |seat| seat.class.as_str())
+}
 
+/// Adds the links of the caller's own open invitations to a project that were not mailed.
+pub(super) fn add_links(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    project: ProjectId,
+    people: &mut [v1::Attendee],
+) {
+    // A link from a cluster admin proves its address, so nobody else may see it.
+    let own_links = invitation::of_scope(state, Some(project)).filter(|invitation| {
+        let spec = &invitation.spec;
+        invitation.is_open(state) && !spec.is_mailed && spec.sender == caller.principal
+    });
+    for invitation in own_links {
+        if let Some(invited) = people
+            .iter_mut()
+            .find(|person| person.email == invitation.spec.email)
+        {
+            invited.invitation_url = context.link(state, Token::Invitation(invitation.spec.key));
+        }
+    }
+}
+
+/// Converts a child as the caller may see it.
+pub(super) fn shown(context: &Context, state: &State, caller: &Caller, child: &Child) -> v1::Child {
+    let mut message = convert::child::child(state, child, caller.sees_hosts());
+    add_links(context, state, caller, child.project, &mut message.people);
+    if caller.assisting.is_some() {
+        message.spent_nanos = 0;
+        message.currency.clear();
+        message.limits.get_or_insert_default().spending_nanos = None;
+    }
+    message
+}
+
+impl Service {
     fn changed(&self, done: &Done, caller: &Caller) -> Reply<v1::Child> {
         let Outcome::Project(id) = done.outcome else {
             return Err(done.unexpected("changing a child"));
         };
-        let child = find(&done.state, caller.project, &id.to_string())?;
-        Ok(Response::new(self.shown(&done.state, caller, child)))
+        let child = find(&done.state, caller, &id.to_string())?;
+        Ok(Response::new(shown(
+            &self.context,
+            &done.state,
+            caller,
+            child,
+        )))
     }
 }
 
@@ -128,7 +161,7 @@ impl ChildService for Service {
         // A stale view would bring back earlier values of the fields that are absent.
         self.context.read().await?;
         let update = |state: &State| {
-            let child = find(state, permit.project, &change.child)?;
+            let child = find(state, &permit, &change.child)?;
             let project: &Project = resolve::by_id(state, child.project)?;
             let update = UpdateChild {
                 project: project.id,
@@ -154,11 +187,13 @@ impl ChildService for Service {
             field::host_name("class_name", name)
         })?;
         let is_wanted = |child: &&Child| {
-            let class = child.seat.as_ref().map(|seat| seat.class.as_str());
-            message.class_name.is_empty() || class == Some(&message.class_name)
+            let class = class_name(child);
+            (message.class_name.is_empty() || class == message.class_name)
+                && child.removed.is_none()
+                && caller.may_reach_class(&state, class)
         };
         let children = child::living(&state, caller.project).filter(is_wanted);
-        let show = |child: &_| self.shown(&state, &caller, child);
+        let show = |child: &_| shown(&self.context, &state, &caller, child);
         page::list(&message, &state, children, |child| child.project, show)
     }
 
@@ -166,8 +201,8 @@ impl ChildService for Service {
         let (permit, change) = mutate::take(request)?;
         control::run(&self.context, &permit, &change).await?;
         let state = self.context.views.now();
-        let child = find(&state, permit.project, &change.child)?;
-        Ok(Response::new(self.shown(&state, &permit, child)))
+        let child = find(&state, &permit, &change.child)?;
+        Ok(Response::new(shown(&self.context, &state, &permit, child)))
     }
 
     async fn set_class_template(

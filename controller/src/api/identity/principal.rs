@@ -28,6 +28,10 @@ pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
         Ok(v1::AccessRole::Member) => Ok(Some(AccessRole::Member)),
         Ok(v1::AccessRole::Operator) => Ok(Some(AccessRole::Operator)),
         Ok(v1::AccessRole::Admin) => Ok(Some(AccessRole::Admin)),
+        Ok(v1::AccessRole::Assistant) => Err(status::invalid(
+            field,
+            "an assistant is added with `cloudctl class assistant`",
+        )),
         Err(_) => Err(status::invalid(field, "viewer, member, operator or admin")),
     }
 }

@@ -8,8 +8,10 @@ use nube_proto::v1::{
     GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse,
     RevokeSshKeyRequest, RevokeSshKeyResponse, SshKey,
 };
+use nube_state::cluster::version;
 use nube_state::command::{ImportSshKey, RevokeSshKey};
 use nube_state::compute::scaling_group;
+use nube_state::identity::child;
 use nube_state::identity::ssh_key;
 use nube_state::{Command, Instance, Kind, Outcome, ScalingGroup, State, label};
 use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_PUBLIC_KEY_BYTES_MAX, SSH_RSA_BITS_MIN};
@@ -19,6 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
 use crate::auth;
+use crate::auth::Caller;
 use crate::auth::secret;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
@@ -93,15 +96,19 @@ fn check_strength(key: &PublicKey) -> Result<(), Status> {
 }
 
 fn import(
-    project: ProjectId,
+    state: &State,
+    caller: &Caller,
     id: SshKeyId,
     name: &Name,
     key: &PublicKey,
     allow_duplicate: bool,
 ) -> Result<Command, Status> {
     let public_key = key.to_openssh();
+    let is_tracked =
+        version::current(state) >= version::V4 && child::parent_of(state, caller.project).is_some();
     Ok(Command::ImportSshKey(ImportSshKey {
-        project,
+        project: caller.project,
+        added_by: caller.principal.filter(|_| is_tracked),
         id,
         name: name.clone(),
         public_key: public_key.map_err(|error| status::fault("encoding a key", &error))?,
@@ -187,9 +194,10 @@ impl SshKeyService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let key = parse(&change.public_key)?;
-        let import = |_: &State| {
+        let import = |state: &State| {
             import(
-                permit.project,
+                state,
+                &permit,
                 SshKeyId(rand::random()),
                 &name,
                 &key,
@@ -212,9 +220,9 @@ impl SshKeyService for Service {
             pair.set_comment(name.as_str());
             pair
         };
-        let generate = |_: &State| {
+        let generate = |state: &State| {
             let id = SshKeyId(rand::random());
-            import(permit.project, id, &name, pair(id).public_key(), false)
+            import(state, &permit, id, &name, pair(id).public_key(), false)
         };
         let done = mutate(&self.context, &change, &permit, generate).await?;
         // On a retry, this is the id that the first attempt registered.

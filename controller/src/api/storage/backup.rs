@@ -1,9 +1,10 @@
 //! The service for backups of disks. `reconcile::backups` does the work, and `backup` is about
 //! backups of the cluster.
 
-mod archive;
+pub mod archive;
+pub mod download;
 mod files;
-mod reader;
+pub mod reader;
 
 use nube_proto::v1;
 use nube_proto::v1::backup_service_server::BackupService;

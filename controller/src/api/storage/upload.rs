@@ -10,7 +10,7 @@ use nube_proto::v1::upload_blob_request::Message;
 use nube_state::cluster::operation::task::TaskStep;
 use nube_state::storage::upload::{self, NoteUpload};
 use nube_state::{Blob, Command};
-use nube_types::limits::{IMAGE_FILE_BYTES_MAX, UPLOAD_IDLE_MS, UPLOAD_KEPT_MS};
+use nube_types::limits::{HANDOUT_BYTES_MAX, IMAGE_FILE_BYTES_MAX, UPLOAD_IDLE_MS, UPLOAD_KEPT_MS};
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
@@ -72,8 +72,12 @@ pub(crate) async fn receive(
         return Err(status::invalid("blob", "required in the first message"));
     };
     let sha256 = field::sha256("blob.sha256", &blob.sha256)?;
-    if blob.size_bytes == 0 || blob.size_bytes > IMAGE_FILE_BYTES_MAX {
-        let rule = format!("1 to {IMAGE_FILE_BYTES_MAX}");
+    let bytes_max = match caller.assisting {
+        Some(_) => HANDOUT_BYTES_MAX,
+        None => IMAGE_FILE_BYTES_MAX,
+    };
+    if blob.size_bytes == 0 || blob.size_bytes > bytes_max {
+        let rule = format!("1 to {bytes_max}");
         return Err(status::invalid("blob.size_bytes", rule));
     }
     let size_bytes = blob.size_bytes;

@@ -7,6 +7,8 @@ use nube_state::billing::budget::{self, Action, child_limit};
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::child::seat::{self, Attendee};
 use nube_state::identity::child::{self, Child};
+use nube_state::identity::class::reset;
+use nube_state::identity::invitation;
 use nube_state::identity::project::closure;
 use nube_state::{InstanceState, State};
 use nube_types::ProjectId;
@@ -63,18 +65,29 @@ pub fn child_state(state: &State, child: &Child) -> v1::ChildState {
     }
 }
 
+/// Converts a person who was invited to a project, without the link.
+pub fn attendee(state: &State, project: ProjectId, person: &Attendee) -> v1::Attendee {
+    let joined = seat::accounts(state, project, &person.email)
+        .next()
+        .is_some();
+    let invitations = || {
+        invitation::of_scope(state, Some(project)).filter(|sent| sent.spec.email == person.email)
+    };
+    v1::Attendee {
+        email: person.email.clone(),
+        name: person.name.clone(),
+        joined,
+        invitation_url: String::new(),
+        invitation_lapsed: !joined
+            && invitations().next().is_some()
+            && !invitations().any(|sent| sent.is_open(state)),
+    }
+}
+
 /// Converts a child. Invitation links are left empty, because they depend on the caller.
 pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
     let project = child.project;
     let seat = child.seat.as_ref();
-    let attendee = |person: &Attendee| v1::Attendee {
-        email: person.email.clone(),
-        name: person.name.clone(),
-        joined: seat::accounts(state, project, &person.email)
-            .next()
-            .is_some(),
-        invitation_url: String::new(),
-    };
     let instances = state
         .instances_of(project, None)
         .filter(|instance| instance.state != InstanceState::Deleted)
@@ -84,7 +97,11 @@ pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
         project_name: account::project_name(state, project),
         class_name: id_or_empty(seat.map(|seat| &seat.class)),
         team: id_or_empty(seat.map(|seat| &seat.team)),
-        people: child.people().iter().map(attendee).collect(),
+        people: child
+            .people()
+            .iter()
+            .map(|person| attendee(state, project, person))
+            .collect(),
         instances: instances
             .map(|instance| super::instance(state, instance, sees_hosts))
             .collect(),
@@ -98,5 +115,14 @@ pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
         state: child_state(state, child).into(),
         image_id: id_or_empty(seat.map(|seat| seat.image)),
         instance_type: id_or_empty(seat.map(|seat| &seat.instance_type)),
+        resetting: reset::is_under_way(state, project),
+        reset_problem: id_or_empty(
+            state
+                .coursework
+                .get(&project)
+                .map(|coursework| &coursework.reset_problem),
+        ),
+        undo_until_ms: reset::previous_disk(state, project)
+            .map_or(0, |backup| reset::kept_until(backup).0),
     }
 }

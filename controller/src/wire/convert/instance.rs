@@ -93,7 +93,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     };
     network::fill_network(state, instance, &mut message);
     fill_media(state, instance, &mut message);
-    fill_lifetime(instance, &mut message);
+    fill_lifetime(state, instance, &mut message);
     message
 }
 
@@ -138,7 +138,7 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
     }
 }
 
-fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
+fn fill_lifetime(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
     message.delete_protection = instance.protected;
     message.behavior = instance.behavior.map(behavior);
     message.started_at_ms = instance.started_at.unwrap_or(instance.created_at).0;
@@ -146,6 +146,10 @@ fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
     message.sleep = instance.sleep.as_deref().map(sleep);
     message.start_priority = instance.start_priority.unwrap_or_default();
     message.stop_timeout_seconds = instance.stop_timeout_s.unwrap_or_default();
+    message.timetable = state
+        .timetables
+        .get(&instance.id)
+        .map(|record| crate::wire::timetable::message(&record.timetable));
     if instance.is_held_asleep() {
         message.reason = "it sleeps until its project's spending limit is raised".to_owned();
         message.set_reason_code(v1::ReasonCode::SpendingLimit);

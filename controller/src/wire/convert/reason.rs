@@ -21,6 +21,7 @@ pub fn code(reason: Reason<'_>) -> ReasonCode {
         Reason::SpendingLimit | Reason::Suspended | Reason::ProjectEnded => {
             ReasonCode::SpendingLimit
         }
+        Reason::OutsideHours => ReasonCode::OutsideHours,
         Reason::Placed { .. } => ReasonCode::Placed,
         Reason::Replaced { .. } => ReasonCode::Replaced,
         Reason::Moved { .. } => ReasonCode::Moved,

@@ -140,6 +140,7 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
         root_backup_id: id_or_empty(backup.part_of),
         damaged: backup.is_damaged,
         suspect: backup.is_suspect,
+        of_class: backup.is_of_class,
         held: backup.is_held,
         from_bitmap: backup.full_read_at.is_some(),
         project_name: project_name(state, backup.project),

@@ -18,9 +18,26 @@ const GRADEBOOK_ROWS: [&str; 7] = [
     "Test Student",
 ];
 
+/// Returns whether the row is like `3. In-Meeting Activities`. In an attendance report of Teams, the
+/// sections after that of the participants list the same people again.
+fn is_section_title(record: &Record) -> bool {
+    record.fields.len() == 1 && record.line().starts_with("3. ") && !record.has_at_sign()
+}
+
 pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> Result<(), String> {
+    let next_section = records
+        .iter()
+        .find(|record| record.number > header.record.number && is_section_title(record));
+    if let Some(title) = next_section {
+        people.note(
+            "the sections from this one on were skipped",
+            title.number,
+            &title.line(),
+        );
+    }
     let (titles, body): (Vec<&Record>, Vec<&Record>) = records
         .iter()
+        .take_while(|record| next_section.is_none_or(|title| record.number < title.number))
         .filter(|record| record.fields != header.record.fields)
         .partition(|record| record.number < header.record.number);
     let email_column = email_column(&header, &body)?;

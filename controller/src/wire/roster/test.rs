@@ -255,3 +255,18 @@ fn the_teacher_chooses_columns_and_a_domain() {
         "{refusal}"
     );
 }
+
+#[test]
+fn only_the_participants_of_an_attendance_report_are_read() {
+    let report = "1. Summary\nMeeting title\tLinux\n\n2. Participants\nName\tEmail\tGruppen\n\
+                  Ann\tann@example.edu\tKeine Gruppen\n\n3. In-Meeting Activities\n\
+                  Name\tDuration\tEmail\nAnn\t5m\tann@example.edu\n";
+    let roster = super::parse(report.as_bytes(), &super::Choices::default()).expect("a roster");
+    let people = Vec::from_iter(
+        roster
+            .rows
+            .iter()
+            .map(|row| (row.email.as_str(), row.team.as_str())),
+    );
+    assert_eq!(people, [("ann@example.edu", "")]);
+}

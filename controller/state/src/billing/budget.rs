@@ -3,23 +3,26 @@
 //! instances, and waives what they cost past the limit. The ledger keeps the true run times.
 
 pub mod child_limit;
+mod halt;
 pub(crate) mod waiver;
 
 use minicbor::{Decode, Encode};
 use nube_billing::invoice::scale;
-use nube_billing::{EndReason, UtcMonth, statement};
+use nube_billing::{UtcMonth, statement};
 use nube_types::limits::{AMOUNT_NANOS_MAX, NODE_SEEN_COMMIT_MS, THRESHOLDS_PER_BUDGET_MAX};
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
+pub(crate) use self::halt::{close_unproven, halt_all, halt_outside_hours};
 use self::waiver::Cause;
 use crate::billing::account::{self, Account};
+use crate::billing::books;
 use crate::billing::ledger::Ledger;
-use crate::billing::{books, usage};
 use crate::cluster::clock;
 use crate::cluster::event::Note;
 use crate::command::Command;
+use crate::compute::instance::Instance;
 use crate::compute::instance::sleep::hold;
-use crate::compute::instance::{self, DesiredState, Instance};
+use crate::compute::timetable;
 use crate::identity::{child, project};
 use crate::outcome::{Outcome, Refusal};
 use crate::site::mail::{self, Topic};
@@ -167,6 +170,11 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
         .max()
 }
 
+/// Returns whether a hard limit or the hours of its class keep the project's instances from running.
+pub fn is_halted(state: &State, project: ProjectId) -> bool {
+    in_force(state, project) == Some(Action::Stop) || timetable::is_closed(state, project)
+}
+
 fn is_at_child_limit(state: &State, project: ProjectId) -> bool {
     let month = UtcMonth::containing(state.time);
     child::get(state, project).is_some_and(|child| child_limit::has_acted(child, month))
@@ -283,6 +291,7 @@ pub fn plan(state: &State) -> Vec<Command> {
     .map(|account| Command::EnforceBudget(account.project))
     .chain(hold::plan(state))
     .chain(child::end::plan(state))
+    .chain(crate::identity::class::plan(state))
     .collect()
 }
 
@@ -377,37 +386,6 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
 /// Returns whether a heartbeat is so old that the host has missed several in the log.
 fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
     state.time.since_ms(last_seen) > 4 * NODE_SEEN_COMMIT_MS
-}
-
-/// Stops the instances of a project and its children, or holds them asleep.
-pub(crate) fn halt_all(state: &mut State, project: ProjectId) {
-    for member in Vec::from_iter(child::family(state, project)) {
-        let is_affected = state.instances_of(member, None).any(|instance| {
-            instance.desired == DesiredState::Running && !instance.is_held_asleep()
-        });
-        if is_affected && member != project {
-            mail::notify(state, member, Topic::ParentLimit);
-        }
-        halt(state, member);
-    }
-}
-
-fn halt(state: &mut State, project: ProjectId) {
-    let sleeps = sleeps_at_limit(state, project);
-    let instances = state.instances_of(project, None);
-    let running = instances.filter(|instance| instance.desired == DesiredState::Running);
-    for instance in running.cloned().collect::<Vec<Instance>>() {
-        // The tenant did not ask for this stop, so it must not bill time that no host has proven.
-        let proven = instance::observe::last_proof(state, &instance);
-        if is_stale(state, proven) {
-            usage::close(state, instance.id, proven, EndReason::HostLost);
-        }
-        match sleeps && hold::is_possible(state, &instance) {
-            true => hold::begin(state, instance),
-            false => instance::power::stop_for_limit(state, instance),
-        }
-    }
-    crate::billing::overrun::cut(state, project);
 }
 
 /// Changes an account. The old limits act first, so that their excess is waived.

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::{EndReason, Subject};
 use nube_types::{InstanceId, NodeId, ProjectId, TimestampMs};
 
-use crate::billing::budget::{self, Action};
+use crate::billing::budget;
 use crate::billing::usage;
 use crate::cluster::{trust, version};
 use crate::command::Observed;
@@ -104,7 +104,7 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     }
     let overrun = state.overruns.get(&instance.id);
     if let Some(overrun) = overrun.filter(|overrun| state.time < overrun.until)
-        && budget::in_force(state, instance.project) != Some(Action::Stop)
+        && !budget::is_halted(state, instance.project)
     {
         let resource = overrun.resource.clone();
         usage::open(state, instance, &resource);

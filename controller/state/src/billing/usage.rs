@@ -42,7 +42,7 @@ pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
             return;
         };
         let mut run = run.clone();
-        let ended = overrun.until.min(time);
+        let ended = within_hours(state, &run, overrun.until.min(time));
         run.close(ended, index, EndReason::Stopped);
         put(state, run);
         kind = TransitionKind::Restarted { ended };
@@ -71,7 +71,9 @@ pub(crate) fn next_at(
     let last = newest(state, subject);
     let free_from = last.map_or(Some(instance.created_at), |run| run.end)?;
     // A run starts neither before the previous one has ended nor in a sealed month.
+    let opened_at = billable(state, subject, instance.project).map(|(since, _)| since);
     let start = at
+        .max(opened_at.unwrap_or(at))
         .max(free_from)
         .max(crate::billing::books::sealed_until(state))
         .min(state.time);
@@ -202,6 +204,7 @@ pub(crate) fn close(
         _ => None,
     };
     let at = overrun.map_or(at, |overrun| at.min(overrun.until));
+    let at = within_hours(state, &run, at);
     let at = at.max(closing::earliest_end(state, &run)).min(state.time);
     if !run.close(at, state.index, why) {
         return;
@@ -216,6 +219,22 @@ pub(crate) fn close(
     };
     note(state, &run, kind);
     put(state, run);
+}
+
+/// Returns the hours of a class that limit a subject's runs. Storage is billed all the time.
+fn billable(
+    state: &State,
+    subject: Subject,
+    project: ProjectId,
+) -> Option<(TimestampMs, TimestampMs)> {
+    let is_compute = matches!(subject, Subject::Instance(_) | Subject::Asleep(_));
+    crate::compute::timetable::billable(state, project).filter(|_| is_compute)
+}
+
+/// Returns `end`, or the end of the lesson in which the run lies if that is earlier.
+fn within_hours(state: &State, run: &UsageInterval, end: TimestampMs) -> TimestampMs {
+    billable(state, run.subject, run.project)
+        .map_or(end, |(_, until)| end.min(until.max(run.start)))
 }
 
 fn note(state: &mut State, run: &UsageInterval, kind: TransitionKind) {

@@ -118,7 +118,12 @@ fn references(operation: &Operation) -> Vec<Reference> {
 /// A backup's files count towards the quota from before their upload.
 fn takes(operation: &Operation) -> Option<ProjectUse> {
     let job = operation.as_backup().filter(|_| operation.is_running())?;
-    Some(ProjectUse::disk(job.reserved))
+    let counted = if job.purpose.is_some() {
+        nube_types::Mib(0)
+    } else {
+        job.reserved
+    };
+    Some(ProjectUse::disk(counted))
 }
 
 impl Operation {

@@ -16,6 +16,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
 use nube_types::limits::LABELS_MAX;
 
+use crate::AccessRole;
 use crate::billing::archive::Dropped;
 use crate::cluster::event::Note;
 use crate::command::{Command, LaunchInstances, RegisterImage};
@@ -143,6 +144,8 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         |launch: &LaunchInstances| launch.options.unwrap_or_default().publishes_with_login;
     match command {
         Command::PublishName(name) => name.options.is_some(),
+        Command::ImportSshKey(key) => key.added_by.is_some(),
+        Command::Invite(invite) => invite.role == AccessRole::Assistant,
         Command::LaunchInstances(launch) => publishes_with_login(launch),
         Command::LaunchWithVolumes(with_volumes) => publishes_with_login(&with_volumes.launch),
         Command::ChangeUplink(change) => {

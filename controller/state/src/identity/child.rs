@@ -49,6 +49,9 @@ pub struct Child {
     /// The last month in which the spending limit was reached.
     #[n(7)]
     pub limit_reached_in: Option<UtcMonth>,
+    /// Its people were taken off the roster, and it waits for its deletion.
+    #[n(8)]
+    pub removed: Option<seat::Removed>,
 }
 
 impl Record for Child {
@@ -120,7 +123,7 @@ pub fn family(state: &State, project: ProjectId) -> impl Iterator<Item = Project
 }
 
 /// Returns a child that can still be changed.
-fn find(state: &State, project: ProjectId) -> Result<&Child, Refusal> {
+pub(crate) fn find(state: &State, project: ProjectId) -> Result<&Child, Refusal> {
     let name = &project::find(state, project)?.name;
     if closure::running(state, project).is_some() {
         return Err(Refusal::conflict(Kind::Project, name, "is being closed"));
@@ -178,8 +181,10 @@ pub(crate) fn create(state: &mut State, command: &CreateChild) -> Result<Outcome
         invoiced: Nanos(0),
         limit_set_in: UtcMonth::containing(state.time),
         limit_reached_in: None,
+        removed: None,
     };
     store(state, child);
+    crate::identity::class::exam::join(state, command.project);
     Ok(Outcome::Project(command.project))
 }
 
@@ -190,6 +195,14 @@ pub(crate) fn update(state: &mut State, command: &UpdateChild) -> Result<Outcome
     let old = child.limits.clone();
     let new = &command.limits;
     new.check(state, &old)?;
+    if child.removed.is_some() && new.ends_at != old.ends_at {
+        let why = "was removed from its class; put its people on the roster again first";
+        return Err(Refusal::conflict(
+            Kind::Project,
+            &project::find(state, project)?.name,
+            why,
+        ));
+    }
     project::set_quota(state, project, command.quota)?;
     // The old limit acts first, so that its excess is waived.
     budget::act_and_waive(state, project);
@@ -228,10 +241,15 @@ pub(crate) fn forget_project(state: &mut State, project: &Project) {
         parent.deleted_children += 1;
         parent.replace_quota(&project.quota, &Quota::NONE);
     });
-    child.seat = None;
+    let seat = child.seat.take();
+    let parent = child.parent;
+    child.removed = None;
     child.limits = Limits::default();
     child.phase = Phase::Deleted(UtcMonth::containing(state.time));
     store(state, child);
+    if let Some(seat) = seat {
+        crate::identity::class::forget_seat(state, parent, &seat.class, project.id);
+    }
 }
 
 /// Drops the deleted children whose last month is invoiced.
@@ -248,7 +266,7 @@ pub(crate) fn forget_invoiced(state: &mut State, invoiced: UtcMonth) {
 }
 
 /// Returns an event in the parent's audit log, which outlasts the child.
-fn note(action: &'static str, state: &State, project: ProjectId) -> Note {
+pub(crate) fn note(action: &'static str, state: &State, project: ProjectId) -> Note {
     account::note(action, state, project).in_project(payer(state, project))
 }
 

@@ -8,6 +8,7 @@ use nube_types::limits::{PRINCIPALS_MAX, ROLES_PER_PRINCIPAL_MAX};
 use nube_types::{Name, PrincipalId, ProjectId, TimestampMs};
 
 use crate::cluster::event::Note;
+use crate::identity::class::assistant;
 use crate::identity::{access_key, project};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
@@ -27,6 +28,9 @@ pub enum PrincipalKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum AccessRole {
+    /// Allows nothing by itself; see [`crate::identity::class::assistant`].
+    #[n(4)]
+    Assistant,
     /// Reads a project.
     #[n(0)]
     Viewer,
@@ -44,6 +48,7 @@ pub enum AccessRole {
 impl AccessRole {
     pub fn word(self) -> &'static str {
         match self {
+            Self::Assistant => "assistant",
             Self::Viewer => "viewer",
             Self::Member => "member",
             Self::Operator => "operator",
@@ -54,7 +59,7 @@ impl AccessRole {
     /// Returns whether the role exists in this scope (`None`: the cluster).
     pub fn is_legal(self, project: Option<ProjectId>) -> bool {
         match self {
-            Self::Viewer | Self::Member => project.is_some(),
+            Self::Assistant | Self::Viewer | Self::Member => project.is_some(),
             Self::Operator => project.is_none(),
             Self::Admin => true,
         }
@@ -124,7 +129,7 @@ impl Principal {
     }
 
     /// The effective role in a scope: a cluster admin is an admin everywhere, and a parent's admin
-    /// in its children.
+    /// in its children. A class's assistants have that role in its children.
     pub fn permissions_at(&self, state: &State, project: Option<ProjectId>) -> Option<AccessRole> {
         let parent = project.and_then(|project| crate::identity::child::parent_of(state, project));
         match [None, parent]
@@ -132,7 +137,10 @@ impl Principal {
             .contains(&Some(AccessRole::Admin))
         {
             true => Some(AccessRole::Admin),
-            false => self.role_at(project),
+            false => self.role_at(project).or_else(|| {
+                let assists = assistant::assists_with(state, self.id, project?);
+                assists.then_some(AccessRole::Assistant)
+            }),
         }
     }
 }
@@ -254,10 +262,33 @@ pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refu
     for membership in Vec::from_iter(principal.memberships()) {
         state.derived.project_members.remove(&membership);
     }
+    forget(state, id);
+    Ok(Outcome::Done)
+}
+
+fn forget(state: &mut State, id: PrincipalId) {
     access_key::forget_principal(state, id);
     state.people.remove(&id);
     state.principals.remove(&id);
-    Ok(Outcome::Done)
+}
+
+/// Ends a member's role in a project with all that it has opened, and the account if that has no
+/// other role.
+pub(crate) fn expel(state: &mut State, id: PrincipalId, project: ProjectId) {
+    let Some(mut member) = state.principals.get(&id).cloned() else {
+        return;
+    };
+    member
+        .roles
+        .retain(|binding| binding.project != Some(project));
+    member.revision = state.index;
+    let has_other_role = !member.roles.is_empty();
+    state.derived.project_members.remove(&(project, id));
+    state.principals.put(member);
+    removal::Removal::plan(state, id, project).carry_out(state, project);
+    if !has_other_role {
+        forget(state, id);
+    }
 }
 
 /// Removes the role bindings of a deleted project.

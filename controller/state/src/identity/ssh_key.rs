@@ -4,7 +4,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::SSH_KEYS_PER_PROJECT_MAX;
-use nube_types::{Name, ProjectId, SshKeyId, TimestampMs};
+use nube_types::{Name, PrincipalId, ProjectId, SshKeyId, TimestampMs};
 
 use crate::cluster::event::Note;
 use crate::identity::project;
@@ -36,6 +36,9 @@ pub struct SshKey {
     /// Log index of the last change.
     #[n(7)]
     pub revision: u64,
+    /// In a child project, the key is revoked when this principal's access ends.
+    #[n(8)]
+    pub added_by: Option<PrincipalId>,
 }
 
 owned_resource!(SshKey, SshKeyId);
@@ -75,6 +78,7 @@ pub(crate) fn import(state: &mut State, command: &ImportSshKey) -> Result<Outcom
         algorithm: command.algorithm.clone(),
         created_at: state.time,
         revision: state.index,
+        added_by: command.added_by,
     });
     crate::compute::instance::keys::reinstate(state, project, &command.public_key);
     Ok(Outcome::SshKey(command.id))
@@ -86,9 +90,13 @@ pub(crate) fn delete(
     id: SshKeyId,
 ) -> Result<Outcome, Refusal> {
     resource::owned::<SshKey>(state, project, &id)?;
+    forget(state, id);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn forget(state: &mut State, id: SshKeyId) {
     state.ssh_keys.remove(&id);
     crate::label::forget(state, Kind::SshKey, id.0);
-    Ok(Outcome::Done)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -113,6 +121,9 @@ pub struct ImportSshKey {
     /// The same key may be registered under another name.
     #[cbor(n(6), skip_if = "std::ops::Not::not")]
     pub allow_duplicate: bool,
+    /// See [`SshKey::added_by`].
+    #[n(7)]
+    pub added_by: Option<PrincipalId>,
 }
 
 pub(crate) fn note_import(_: &State, command: &ImportSshKey) -> Note {

@@ -20,6 +20,7 @@ use nube_types::{
 
 use crate::billing::{ledger, usage};
 use crate::cluster::event::Note;
+use crate::identity::class::collection;
 use crate::identity::project::ProjectUse;
 use crate::label;
 use crate::outcome::{Kind, Outcome, Refusal};
@@ -153,6 +154,9 @@ pub struct Backup {
     /// A later full read has found changes that the disk's dirty bitmap had missed.
     #[cbor(n(23), skip_if = "std::ops::Not::not")]
     pub is_suspect: bool,
+    /// The project's class has made it and deletes it. It does not count against the quota.
+    #[cbor(n(24), skip_if = "std::ops::Not::not")]
+    pub is_of_class: bool,
 }
 
 owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);
@@ -167,7 +171,12 @@ fn references(backup: &Backup) -> Vec<Reference> {
 
 #[allow(clippy::unnecessary_wraps, reason = "the signature of `Record::takes`")]
 fn takes(backup: &Backup) -> Option<ProjectUse> {
-    Some(ProjectUse::disk(backup.stored))
+    let counted = if backup.is_of_class {
+        Mib(0)
+    } else {
+        backup.stored
+    };
+    Some(ProjectUse::disk(counted))
 }
 
 impl Backup {
@@ -293,6 +302,34 @@ pub(crate) fn delete_unused(state: &mut State, project: ProjectId, count_max: us
     batch.len()
 }
 
+/// Removes the backups that the project's class no longer needs. Returns their disks, which the
+/// caller meters. One that a restore has put to use stays until a later call.
+pub(crate) fn remove_unneeded_of_class(state: &mut State, project: ProjectId) -> BTreeSet<Origin> {
+    let needed = state
+        .coursework
+        .get(&project)
+        .map(collection::needed_backups)
+        .unwrap_or_default();
+    let unneeded = of_project(state, project).filter(|backup| {
+        backup.is_of_class
+            && !needed.contains(&backup.id)
+            && !backup.is_held
+            && crate::reference::check_unused(state, *backup).is_ok()
+    });
+    let unneeded = Vec::from_iter(unneeded.cloned());
+    for backup in &unneeded {
+        remove(state, backup);
+    }
+    unneeded.iter().map(|backup| backup.origin).collect()
+}
+
+/// Like [`remove_unneeded_of_class`], for an entry that changes no other backup of the project.
+pub(crate) fn delete_unneeded_of_class(state: &mut State, project: ProjectId) {
+    for origin in remove_unneeded_of_class(state, project) {
+        meter(state, project, origin);
+    }
+}
+
 pub(crate) fn delete(
     state: &mut State,
     project: ProjectId,
@@ -300,6 +337,10 @@ pub(crate) fn delete(
 ) -> Result<Outcome, Refusal> {
     let backup = resource::owned::<Backup>(state, project, &id)?.clone();
     crate::reference::check_unused(state, &backup)?;
+    if collection::is_needed(state, &backup) {
+        let why = "belongs to the class; it goes with its collection, or some days after its reset";
+        return Err(Refusal::conflict(Kind::Backup, &backup.name, why));
+    }
     remove(state, &backup);
     meter(state, project, backup.origin);
     Ok(Outcome::Done)

@@ -1,7 +1,7 @@
 //! The account of stored files. Images, snapshots and backups are billed for their own files. Any
 //! other file that a project still needs is one of its kept files: the layer of a clone, the base
-//! below a layer, the source of a volume, or an image or snapshot that was deleted while in use.
-//! They are billed at the price of images, and count against the quota of images.
+//! below a layer, the source of a volume, a handout, or an image or snapshot that was deleted while in
+//! use. They are billed at the price of images, and count against the quota of images.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -157,7 +157,10 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let used = used.filter_map(|((_, id), _)| state.images.get(id));
     let images = used.chain(own_images().filter(|image| image.is_billed() || is_snapshot(image)));
     let sources = volume::of_project(state, project).flat_map(Volume::blobs);
-    let needed = images.flat_map(Image::blobs).chain(sources);
+    let handouts =
+        crate::identity::class::of_parent(state, project).flat_map(|class| &class.handouts);
+    let archives = handouts.map(|handout| &handout.archive);
+    let needed = images.flat_map(Image::blobs).chain(sources).chain(archives);
     let unpaid = needed.filter(|file| !index.is_paid(file.sha256));
     let mut kept: BTreeMap<_, _> = unpaid.map(|file| (file.sha256, file.size_bytes)).collect();
     // The project pays for some of them already, as files of its snapshots and backups.

@@ -70,10 +70,22 @@ pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blo
     files.find(|file| file.sha256 == *sha256).cloned()
 }
 
-/// The files of backups, and those that volumes are still to be filled from.
-fn of_disks(state: &State) -> impl Iterator<Item = &Blob> {
+/// Ends the reservation of an upload that a handout refers to from now on.
+pub(crate) fn consume(state: &mut State, project: ProjectId, file: &Blob) {
+    let index = state.index;
+    state.projects.update(&project, |owner| {
+        owner.uploads.retain(|upload| upload.file != *file);
+        owner.revision = index;
+    });
+}
+
+/// The files of backups and handouts, and those that volumes are still to be filled from.
+fn for_guests(state: &State) -> impl Iterator<Item = &Blob> {
     let backups = state.backups.iter().flat_map(Backup::blobs);
-    backups.chain(state.volumes.iter().flat_map(Volume::blobs))
+    let handouts = state.classes.iter().flat_map(|class| &class.handouts);
+    backups
+        .chain(state.volumes.iter().flat_map(Volume::blobs))
+        .chain(handouts.map(|handout| &handout.archive))
 }
 
 /// Digests of all referenced or announced files. All other files may be deleted.
@@ -86,7 +98,7 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let jobs =
         operation::running(state).filter_map(|operation| operation.as_backup()?.files.as_ref());
     let files = files
-        .chain(of_disks(state))
+        .chain(for_guests(state))
         .chain(jobs.flat_map(Files::blobs));
     files.map(|file| file.sha256).collect()
 }
@@ -99,7 +111,7 @@ pub fn stored(state: &State) -> Vec<Blob> {
     let uploads = uploads.filter(|upload| upload.stored);
     let files = images.chain(uploads.map(|upload| &upload.file));
     let files = files.chain(state.archives.iter().map(|archive| &archive.file));
-    let files = files.chain(of_disks(state));
+    let files = files.chain(for_guests(state));
     let sizes: BTreeMap<_, _> = files.map(|file| (file.sha256, file.size_bytes)).collect();
     let file = |(sha256, size_bytes)| Blob { sha256, size_bytes };
     sizes.into_iter().map(file).collect()

@@ -2,6 +2,7 @@
 //! one and checks every invariant after each.
 
 pub mod billing;
+pub mod class;
 mod cluster;
 pub mod groups;
 pub mod networks;
@@ -80,6 +81,7 @@ pub fn tick_seen(node: NodeId, at: TimestampMs) -> Command {
 
 pub fn ssh_key(id: SshKeyId, text: &str, material: &str) -> Command {
     Command::ImportSshKey(ImportSshKey {
+        added_by: None,
         project: PROJECT,
         id,
         name: name(text),
@@ -492,8 +494,15 @@ impl TestCluster {
 
     /// Initialised, with an image, a key and these nodes (agent epoch 1).
     pub fn with_nodes(nodes: &[NodeId]) -> Self {
+        Self::founded_by(vec![init()], nodes)
+    }
+
+    /// Like [`Self::with_nodes`], with other commands that create [`PROJECT`].
+    pub fn founded_by(founding: Vec<Command>, nodes: &[NodeId]) -> Self {
         let mut cluster = Self::default();
-        cluster.done(init());
+        for command in founding {
+            cluster.done(command);
+        }
         cluster.done(Command::RegisterImage(image(IMAGE, "debian")));
         cluster.done(ssh_key(KEY, "alice", "AAAA"));
         for id in nodes {

@@ -2,6 +2,7 @@
 
 mod bad_network_input;
 mod billing;
+mod class;
 mod codec;
 mod fixture;
 mod graph;

@@ -2,6 +2,7 @@
 
 pub mod access_key;
 pub mod child;
+pub mod class;
 pub mod principal;
 pub mod project;
 pub mod ssh_key;

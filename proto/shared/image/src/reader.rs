@@ -93,7 +93,7 @@ fn answer(link: &Link, request: &ReaderRequest) -> Result<()> {
         metadata,
     };
     if request.wants_contents {
-        return tree.send_contents(top);
+        return tree.send_contents(top, request.takes_what_fits);
     }
     listing.is_folder = top.metadata.is_dir();
     tree.send_listing(top, listing)
@@ -104,6 +104,36 @@ struct Entry {
     name: String,
     path: PathBuf,
     metadata: Metadata,
+}
+
+impl Entry {
+    fn size_bytes(&self) -> u64 {
+        let is_file = self.metadata.file_type().is_regular_file();
+        if is_file { self.metadata.len() } else { 0 }
+    }
+}
+
+/// Drops the deepest entries and the largest files, until the rest fits a download. Returns what was
+/// too much. The first entry is the one that was asked for, and is not counted.
+fn cut_to_limits(entries: &mut Vec<Entry>) -> Option<String> {
+    let too_many = (entries.len() > BACKUP_DOWNLOAD_ENTRIES_MAX + 1)
+        .then(|| format!("has more than {BACKUP_DOWNLOAD_ENTRIES_MAX} files and folders"));
+    entries.truncate(BACKUP_DOWNLOAD_ENTRIES_MAX + 1);
+    let mut sizes = Vec::from_iter(entries.iter().map(Entry::size_bytes));
+    sizes.sort_unstable();
+    let mut total_bytes = 0u64;
+    let Some(too_large) = sizes.into_iter().find(|size_bytes| {
+        total_bytes = total_bytes.saturating_add(*size_bytes);
+        total_bytes > BACKUP_DOWNLOAD_BYTES_MAX
+    }) else {
+        return too_many;
+    };
+    entries.retain(|entry| entry.size_bytes() < too_large);
+    Some(format!(
+        "has more than {} MiB, with files of {} MiB or more",
+        BACKUP_DOWNLOAD_BYTES_MAX >> 20,
+        too_large >> 20
+    ))
 }
 
 struct Tree<'a> {
@@ -159,11 +189,7 @@ impl Tree<'_> {
         BackupFile {
             name: entry.name.clone(),
             kind: kind.into(),
-            size_bytes: if kind == BackupFileKind::File {
-                entry.metadata.len()
-            } else {
-                0
-            },
+            size_bytes: entry.size_bytes(),
             modified_at_ms: modified_s.saturating_mul(1000),
             mode: entry.metadata.mode().into(),
             link_target: target.chars().take(LINK_CHARS_MAX).collect(),
@@ -182,16 +208,14 @@ impl Tree<'_> {
     }
 
     /// Returns all entries below a folder, each folder before its own, and what was left out. It
-    /// reads no file's data, so a folder that is too large is refused quickly.
+    /// reads no file's data, and stops at one entry more than a download can have.
     fn walk(&self, top: &Entry) -> Result<(Vec<Entry>, Vec<String>)> {
         let mut entries = self.children(&top.path, "", BACKUP_DOWNLOAD_ENTRIES_MAX + 1)?;
         let mut left_out = Vec::new();
         let mut next = 0;
         while let Some(entry) = entries.get(next) {
             if entries.len() > BACKUP_DOWNLOAD_ENTRIES_MAX {
-                let cause =
-                    format!("has more than {BACKUP_DOWNLOAD_ENTRIES_MAX} files and folders");
-                return Err(failure(Outcome::TooLarge, cause));
+                break;
             }
             next += 1;
             if !entry.metadata.is_dir() {
@@ -212,24 +236,19 @@ impl Tree<'_> {
         Ok((entries, left_out))
     }
 
-    fn send_contents(&self, top: Entry) -> Result<()> {
+    fn send_contents(&self, top: Entry, takes_what_fits: bool) -> Result<()> {
         let (below, left_out) = match top.metadata.file_type() {
             FileType::Directory => self.walk(&top)?,
             FileType::Regular => Default::default(),
             _ => return Err(unreadable("that is a device, a pipe or a socket")),
         };
-        let entries = Vec::from_iter(std::iter::once(top).chain(below));
-        let files = entries
-            .iter()
-            .filter(|entry| entry.metadata.file_type().is_regular_file());
-        let total_bytes = files.fold(0u64, |sum, file| sum.saturating_add(file.metadata.len()));
-        if total_bytes > BACKUP_DOWNLOAD_BYTES_MAX {
-            let cause = format!(
-                "has {} MiB, and a download at most {} MiB",
-                total_bytes >> 20,
-                BACKUP_DOWNLOAD_BYTES_MAX >> 20
-            );
-            return Err(failure(Outcome::TooLarge, cause));
+        let mut entries = Vec::from_iter(std::iter::once(top).chain(below));
+        let excess = cut_to_limits(&mut entries).map(|cause| failure(Outcome::TooLarge, cause));
+        if let Some(end) = excess
+            .clone()
+            .filter(|_| !takes_what_fits || entries.is_empty())
+        {
+            return Err(end);
         }
         for entry in &entries {
             let file = self.describe(entry);
@@ -254,7 +273,8 @@ impl Tree<'_> {
         }
         left_out
             .into_iter()
-            .try_for_each(|text| self.link.send(Message::LeftOut(text)))
+            .try_for_each(|text| self.link.send(Message::LeftOut(text)))?;
+        excess.map_or(Ok(()), Err)
     }
 
     fn send_data(&self, path: &PathBuf) -> Result<()> {

@@ -408,3 +408,25 @@ pub const BACKUP_DOWNLOAD_ENTRIES_MAX: usize = 50_000;
 pub const BACKUP_PATH_BYTES_MAX: usize = 512;
 /// A project lists or downloads this many backups at once, on each controller.
 pub const BACKUP_READERS_MAX: usize = 4;
+
+/// Each assistant of a class may be sent an invitation.
+pub const ASSISTANTS_PER_CLASS_MAX: usize = 20;
+/// The leader looks at every handout of every student once a second.
+pub const HANDOUTS_PER_CLASS_MAX: usize = 30;
+/// The console holds a handout in memory, and the leader sends it to each server.
+pub const HANDOUT_BYTES_MAX: u64 = 64 << 20;
+/// Each collection keeps a backup of every server, outside the students' quotas.
+pub const COLLECTIONS_PER_CLASS_MAX: usize = 20;
+/// A longer exam is taken for a mistyped date.
+pub const EXAM_HOURS_MAX: u64 = 7 * 24;
+/// A reset keeps the disk that it replaces for this long.
+pub const REPLACED_DISK_DAYS: u64 = 7;
+/// Each replaced disk adds to the highest cost of a class. None is dropped before its time,
+/// so fewer would refuse the resets of an exam.
+pub const REPLACED_DISKS_MAX: usize = 5;
+/// A timetable is stored in one record, and shown in one line.
+pub const LESSONS_PER_WEEK_MAX: usize = 50;
+/// Instances start at most this long before a lesson.
+pub const LEAD_SECONDS_MAX: u32 = 2 * 3600;
+/// The students share this many files and folders in the archive of a collection, in equal parts.
+pub const COLLECTION_ENTRIES_MAX: usize = 300_000;

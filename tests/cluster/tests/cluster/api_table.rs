@@ -40,6 +40,9 @@ BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid
 BudgetService: ListPayments v, RemovePayment a, SetCharge a, SetSleepAtLimit p, SetSuspended a
 ChildService: AllowChildren a, ApplyClass p, ControlChild p, CreateChild p, ListChildren p
 ChildService: PlanClass p, SetClassTemplate p, UpdateChild p
+ClassService: AddAssistant p, Collect p, DeleteCollection p, DownloadCollection p, GetClass p
+ClassService: GetOwnClass v, HandOut p, OpenClass p, RemoveAssistant p, SetClassHours p, SetExam p
+ClassService: WithdrawHandout p
 ClusterBackupService: DeleteClusterBackupSchedule a, GetClusterBackupSchedule o
 ClusterBackupService: SetClusterBackupSchedule a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
@@ -57,6 +60,7 @@ InstanceService: Exec m, GetUserData m, LaunchInstances m, RebuildInstance m, Up
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
 InstanceService: RebootInstance m, ResizeInstance m, StartInstance m, StopInstance m, WatchInstance v
 InstanceService: GetSerialLog v, PreviewResize v, RunCommand m, SleepInstance m, WakeInstance m
+InstanceService: SetTimetable m
 InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeRetired a
 InstanceTypeService: SetInstanceTypeAlias a
 InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingDetails v

@@ -17,6 +17,7 @@ use nube_state::identity::child;
 use nube_state::{Blob, Command, DesiredState, Outcome, Refusal, State, codec};
 use nube_types::ProjectId;
 
+use super::hours::Hours;
 use super::{fail, hold};
 use crate::marks::Marks;
 
@@ -28,9 +29,22 @@ pub struct Books {
     issued: Vec<Document>,
     /// The months with a one-off charge. Clients remove none.
     charged: BTreeSet<(ProjectId, UtcMonth)>,
-    /// How often the leader has acted on a limit, which may stop or hold a child's instances too.
+    /// How often the leader has acted on a limit or for a class, which may start or stop instances.
     pub enforcements: u64,
+    hours: Hours,
     pub marks: Marks,
+}
+
+fn is_enforcement(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::EnforceBudget(_)
+            | Command::ReviewHold(_)
+            | Command::AdvanceChild(_)
+            | Command::AdvanceCoursework(_)
+            | Command::AdvanceTimetable(..)
+            | Command::BeginCollections(..)
+    )
 }
 
 fn running(state: &State, project: ProjectId) -> usize {
@@ -110,12 +124,6 @@ impl Books {
 
     /// Compares the states around an entry that is not a repeated request.
     pub fn check_entry(&mut self, (before, after): (&State, &State), command: &Command) {
-        if matches!(
-            command,
-            Command::EnforceBudget(_) | Command::ReviewHold(_) | Command::AdvanceChild(_)
-        ) {
-            self.enforcements += 1;
-        }
         match command {
             Command::EnforceBudget(project) => {
                 if running(after, *project) < running(before, *project) {
@@ -164,6 +172,8 @@ impl Books {
             || format!("an issued invoice changed at {}", state.index),
         );
         self.issued.extend(documents().skip(issued_before).cloned());
+        self.hours.applied(state, command);
+        self.enforcements += u64::from(is_enforcement(command));
         let mark = match (command, outcome) {
             (_, Outcome::Refused(Refusal::SpendingLimit { .. })) => {
                 "a spending limit refused a call"
@@ -179,6 +189,10 @@ impl Books {
             (Command::SuspendProject(_, Some(_)), Outcome::Done) => "a project was suspended",
             (Command::ReviewHold(_), Outcome::Done) => "a hold at a limit was reviewed",
             (Command::AdvanceChild(_), Outcome::Done) => "a child came closer to its end",
+            (Command::AdvanceTimetable(..), _) => "a lesson began or ended",
+            (Command::BeginCollections(..), Outcome::Done) => "a collection reached its deadline",
+            (Command::RecordHandout(_), _) => "a handout was copied",
+            (Command::ResetSeat(..), Outcome::Instances(_)) => "a student's server was reset",
             (Command::CloseProject(_), Outcome::Made(_)) => "a project was closed",
             (Command::SealMonth(_), Outcome::Done) => "a month was sealed",
             (Command::IssueInvoices(_), _) if self.issued.len() > issued_before => {
@@ -210,6 +224,7 @@ impl Books {
                 report.findings.first()
             )
         });
+        self.hours.check(&intervals);
         let used = intervals.iter().map(|interval| interval.project);
         let invoiced = self.issued.iter().map(|document| document.project);
         let projects = BTreeSet::from_iter(used.chain(invoiced));

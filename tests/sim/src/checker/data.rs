@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_state::cluster::operation::Operation;
+use nube_state::identity::class;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::{loss, volume};
 use nube_state::{Command, DesiredState, Outcome, State};
@@ -64,6 +65,16 @@ impl Data {
         self.displaced.extend(displaced);
         match command {
             Command::RebuildInstance(rebuild) => self.note_replacement(state, rebuild.instance),
+            Command::ResetSeat(project, _) => self.note_reset(state, *project),
+            Command::FinishBackup(id, _) => {
+                let operation = state.operations.get(id).filter(|operation| {
+                    let purpose = operation.as_backup().and_then(|job| job.purpose.as_ref());
+                    matches!(purpose, Some(class::Purpose::Reset(..)))
+                });
+                if let Some(operation) = operation {
+                    self.note_reset(state, operation.project);
+                }
+            }
             Command::ReplaceInstance(replace) => {
                 // The policy of this time counts, although it may change before the host returns.
                 let disk = Origin::Instance(replace.instance);
@@ -108,6 +119,16 @@ impl Data {
         match operation.disk {
             Origin::Instance(id) => self.note_replacement(state, id),
             Origin::Volume(id) => self.note_refills(state.volumes.get(&id)),
+        }
+    }
+
+    /// A reset replaces the disk at once, or after its backup.
+    fn note_reset(&mut self, state: &State, project: nube_types::ProjectId) {
+        let coursework = state.coursework.get(&project);
+        let has_failed = coursework.is_some_and(|coursework| !coursework.reset_problem.is_empty());
+        let is_done = !has_failed && !class::reset::is_under_way(state, project);
+        if let Some(server) = class::server(state, project).filter(|_| is_done) {
+            self.note_replacement(state, server.id);
         }
     }
 

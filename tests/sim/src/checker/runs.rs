@@ -50,12 +50,14 @@ fn follows_its_host(state: &State, instance: &Instance) -> bool {
         && moves::of_instance(state, instance.id).is_none()
 }
 
-/// Returns whether the project or its parent has a spending limit, an end or a suspension.
+/// Returns whether the project or its parent has a spending limit, an end or a suspension, or a
+/// class that may hold its instances.
 fn has_limit(state: &State, project: ProjectId) -> bool {
     let is_account_limited = state.accounts.get(&project).is_some_and(|account| {
         account.budget.is_some() || account.is_prepaid || account.suspension.is_some()
     });
     is_account_limited
+        || nube_state::identity::class::of_child(state, project).is_some()
         || child::get(state, project).is_some_and(|child| {
             let limits = &child.limits;
             limits.spending.is_some() || limits.ends_at.is_some() || has_limit(state, child.parent)

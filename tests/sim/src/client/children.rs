@@ -87,7 +87,7 @@ fn create(random: &mut StdRng, state: &State, parent: ProjectId, fresh: &str) ->
     }))
 }
 
-fn people(fresh: &str) -> Vec<Attendee> {
+pub fn people(fresh: &str) -> Vec<Attendee> {
     vec![Attendee {
         email: format!("{fresh}@example.com"),
         name: fresh.to_owned(),

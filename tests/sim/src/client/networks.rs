@@ -261,6 +261,7 @@ fn duplicate_key(
 ) -> Option<Command> {
     let key = state.ssh_keys.iter().find(|key| key.project == project)?;
     Some(Command::ImportSshKey(ImportSshKey {
+        added_by: None,
         project,
         id: SshKeyId(random.random()),
         name: name(fresh),

@@ -252,6 +252,7 @@ fn resize(
 
 fn key(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
     Command::ImportSshKey(ImportSshKey {
+        added_by: None,
         project,
         id: SshKeyId(random.random()),
         name: name(text),

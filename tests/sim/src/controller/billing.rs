@@ -1,7 +1,9 @@
 //! The leader's billing loops, using the real plans. Each takes one step per round, so that faults
 //! fall between the steps. A step that commits late is proposed again.
 
+use nube_controller::reconcile::timetables;
 use nube_state::billing::{archive, budget, closing};
+use nube_state::identity::class::handout::{self, RecordHandout};
 use nube_state::site::webhook::{self, RecordDelivery};
 use nube_state::{Command, codec};
 use rand::Rng;
@@ -9,7 +11,7 @@ use rand::Rng;
 use crate::world::World;
 
 impl World {
-    /// Replaces the loops in `nube_controller::reconcile::{billing, webhook}`.
+    /// Replaces the loops in `nube_controller::reconcile::{billing, handouts, timetables, webhook}`.
     pub(crate) fn bill(&mut self, at: usize, leading_ms: u64) {
         let state = &self.controllers[at].state;
         let mut commands = closing::plan(state, leading_ms);
@@ -21,6 +23,22 @@ impl World {
             commands.push(batch.command(bytes.map(|bytes| books.store(bytes))));
         }
         commands.extend(budget::plan(state));
+        commands.extend(timetables::due(state).map(|step| step.expect("UTC is a time zone")));
+        for (server, handout) in state
+            .children
+            .iter()
+            .filter_map(|child| handout::next(state, child.project))
+        {
+            commands.push(Command::RecordHandout(RecordHandout {
+                server: server.id,
+                epoch: server.epoch,
+                handout: handout.id,
+                problem: self
+                    .random
+                    .random_bool(0.3)
+                    .then(|| "the disk is full".to_owned()),
+            }));
+        }
         for delivery in webhook::due(state) {
             let key = delivery.key;
             let fails = self.random.random_bool(0.4);

@@ -6,7 +6,7 @@
 //! ```
 
 pub mod args;
-mod pack;
+pub mod pack;
 mod unpack;
 
 use std::io;

@@ -166,7 +166,7 @@ fn parse_limit(text: &str) -> Result<i64, String> {
 fn parse_end(text: &str) -> Result<u64, String> {
     match text {
         "never" => Ok(0),
-        _ => child::parse_end(text, now_ms()),
+        _ => child::parse_future(text, now_ms(), &jiff::tz::TimeZone::UTC),
     }
 }
 

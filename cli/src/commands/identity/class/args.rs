@@ -23,14 +23,27 @@ pub enum Class {
     Sleep(Students),
     /// Shut the students' servers down.
     Stop(Students),
-    /// Give the students' servers a new disk from the template. Their files are lost.
+    /// Give the students' servers a new disk from the template.
+    ///
+    /// Each server's present disk is first backed up, and kept for 7 days.
     Reset {
         #[command(flatten)]
         students: Students,
+        /// Bring back the disk from before the last reset instead.
+        #[arg(long)]
+        undo: bool,
+        /// Undo every reset since a time such as 9:30, or within a duration such as 3h.
+        #[arg(long, value_name = "TIME", requires = "undo", value_parser = past_time)]
+        since: Option<u64>,
+        /// Keep nothing: the files are lost at once.
+        #[arg(long, conflicts_with = "undo")]
+        discard: bool,
         #[command(flatten)]
         confirm: Confirm,
     },
     Template(Template),
+    #[command(flatten)]
+    Term(super::term::args::Term),
     /// Change the students' limits or their end. Those that you do not name stay.
     #[command(after_help = "Examples:
   cloudctl class update linux ann@example.edu --limit 8
@@ -40,6 +53,8 @@ pub enum Class {
         students: Students,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Delete the students' projects with their contents, including protected instances.
     ///
@@ -74,7 +89,8 @@ pub enum Class {
 /// Give each person or team of a roster a child project, an invitation and a server.
 ///
 /// It first shows the plan and the highest possible cost. Run it again to continue after an
-/// interruption, or with a changed roster to add and remove people. It asks before it deletes.
+/// interruption, or with a changed roster to add and remove people. It asks before it removes
+/// anybody, whose project then stays for its grace time.
 ///
 /// The template and the limits apply to those who are added; `class update` changes the others'
 /// limits. The default quota is one instance of the class's type. A new class cannot have
@@ -99,6 +115,9 @@ pub struct Create {
     /// Turn user names into addresses at this domain, such as example.edu.
     #[arg(long)]
     pub domain: Option<String>,
+    /// Let the project of an earlier address or team continue under its new one.
+    #[arg(long, value_name = "OLD=NEW", value_parser = nube_present::resource::identity::class::parse_rename)]
+    pub rename: Vec<(String, String)>,
     /// The image of the servers: one of this project, or a public one.
     #[arg(long, value_name = "TEMPLATE", add = complete::names("image"))]
     pub image: String,
@@ -135,7 +154,7 @@ pub struct Template {
     /// Make the template from this instance, as a new version of an image with the class's name.
     #[arg(long, group = "source", value_name = "INSTANCE", add = complete::names("instance"))]
     pub from: Option<String>,
-    /// Then reset all servers. Their files are lost.
+    /// Then reset all servers, as `class reset` does.
     #[arg(long)]
     pub reset: bool,
     #[command(flatten)]
@@ -163,4 +182,9 @@ pub struct Server {
     /// Name or id of one of the student's instances. Default: the oldest.
     #[arg(long, value_name = "INSTANCE")]
     pub instance: Option<String>,
+}
+
+fn past_time(text: &str) -> Result<u64, String> {
+    let zone = jiff::tz::TimeZone::system();
+    nube_present::resource::identity::child::parse_past(text, crate::output::now_ms(), &zone)
 }

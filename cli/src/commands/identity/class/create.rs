@@ -6,7 +6,7 @@ use nube_client::error::{Context, Result};
 use nube_client::{Client, class};
 use nube_present::resource::identity::child::{links, plan_totals};
 use nube_present::text::{escape, plural, time};
-use nube_proto::v1::{Child, ClassPlan, ClassSpec, PlanClassRequest};
+use nube_proto::v1::{Child, ClassChange, ClassChangeKind, ClassPlan, ClassSpec, PlanClassRequest};
 
 use super::args::Create;
 use crate::commands::App;
@@ -29,6 +29,7 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
         email_column: args.email_column.unwrap_or_default(),
         team_column: args.team_column.unwrap_or_default(),
         domain: args.domain.unwrap_or_default(),
+        renames: args.rename.into_iter().collect(),
     };
     let request = PlanClassRequest {
         spec: Some(spec.clone()),
@@ -44,7 +45,15 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
     }
     let deletions = class::deletions(&plan);
     if !deletions.is_empty() {
-        let loss = format!("{} with all contents", deletions.join(", "));
+        let is_at_once = |change: &ClassChange| {
+            change.kind() == ClassChangeKind::Delete && change.kept_until_ms == 0
+        };
+        let when = if plan.changes.iter().any(is_at_once) {
+            ""
+        } else {
+            ", after the grace time"
+        };
+        let loss = format!("{} with all contents{when}", deletions.join(", "));
         confirm::ask(args.confirm, &loss, &name)?;
     }
     if !plan.changes.is_empty() {

@@ -10,7 +10,10 @@ use super::args::Students;
 
 /// Returns at least one child, because a class exists only through its children.
 pub async fn whole_class(client: &Client, class: &str) -> Result<Vec<Child>> {
-    let children = nube_client::class::children(client, class).await?;
+    unless_empty(nube_client::class::children(client, class).await?, class)
+}
+
+fn unless_empty(children: Vec<Child>, class: &str) -> Result<Vec<Child>> {
     if children.is_empty() {
         let error = Error::new(
             Exit::NotFound,
@@ -23,7 +26,29 @@ pub async fn whole_class(client: &Client, class: &str) -> Result<Vec<Child>> {
 
 /// Returns each named child once. One unknown name fails the whole selection.
 pub async fn select(client: &Client, students: &Students) -> Result<Vec<Child>> {
-    let children = whole_class(client, &students.class).await?;
+    choose(whole_class(client, &students.class).await?, students)
+}
+
+/// Like [`select`], and also finds those who were taken off the roster.
+pub async fn select_with_removed(client: &Client, students: &Students) -> Result<Vec<Child>> {
+    let mut children = nube_client::class::children(client, &students.class).await?;
+    match nube_client::class::get_or_empty(client, &students.class).await {
+        Err(error) if error.exit() == Exit::NotFound => {}
+        class => children.extend(class?.removed),
+    }
+    choose(unless_empty(children, &students.class)?, students)
+}
+
+/// Returns the ids of the named children. For the whole class it returns none, as the API expects.
+pub async fn named_ids(client: &Client, students: &Students) -> Result<Vec<String>> {
+    let children = select(client, students).await?.into_iter();
+    Ok(children
+        .filter(|_| !students.names.is_empty())
+        .map(|child| child.project_id)
+        .collect())
+}
+
+fn choose(children: Vec<Child>, students: &Students) -> Result<Vec<Child>> {
     if students.names.is_empty() {
         return Ok(children);
     }

@@ -42,15 +42,58 @@ pub async fn list(app: &App, client: &Client, place: Place) -> Result<()> {
 
 pub async fn download(app: &App, client: &Client, place: Place, to: Option<PathBuf>) -> Result<()> {
     let request = BackupFilesRequest::from(place);
-    let mut download = Download::start(client, request.clone()).await?;
+    let download = Download::start(client, request.clone()).await?;
+    let Some(saved) = save(download, to).await? else {
+        return Ok(());
+    };
+    let listing = backup::files(client, request).await?;
+    if let ([source], false) = (listing.files.as_slice(), listing.is_folder) {
+        // The file was private while it was incomplete. Nobody else may change or run it as its owner.
+        let mode = std::fs::Permissions::from_mode(source.mode & 0o755);
+        saved
+            .file
+            .set_permissions(mode)
+            .context(quoted(&saved.path))?;
+    }
+    saved.print(app)
+}
+
+/// A download that is complete.
+pub struct Saved {
+    path: PathBuf,
+    file: std::fs::File,
+    size_bytes: u64,
+}
+
+impl Saved {
+    pub fn print(&self, app: &App) -> Result<()> {
+        let result = serde_json::json!({ "file": self.path.to_string_lossy(), "size_bytes": self.size_bytes });
+        app.output.value(&result, |_| {
+            format!(
+                "saved {} as {}\n",
+                bytes(self.size_bytes),
+                quoted(&self.path)
+            )
+        })
+    }
+}
+
+fn quoted(path: &Path) -> String {
+    format!("`{}`", escape(&path.to_string_lossy()))
+}
+
+/// Writes the download to a new private file. For `-`, it prints it and returns `None`.
+pub async fn save(mut download: Download, to: Option<PathBuf>) -> Result<Option<Saved>> {
     if to.as_deref() == Some(Path::new("-")) {
-        return receive(&mut download, output::print_bytes).await.map(drop);
+        return receive(&mut download, output::print_bytes)
+            .await
+            .map(|_| None);
     }
     let suggested = Path::new(&download.name).file_name().map(PathBuf::from);
     let path = to
         .or(suggested)
         .ok_or_else(|| Error::usage("it has no name; give one with --to"))?;
-    let shown = format!("`{}`", escape(&path.to_string_lossy()));
+    let shown = quoted(&path);
     let file = files::create_private(&path);
     let mut file = file.map_err(|error| error.hint("name a file that does not exist with --to"))?;
     let received = receive(&mut download, |data| file.write_all(data).context(&shown)).await;
@@ -58,17 +101,11 @@ pub async fn download(app: &App, client: &Client, place: Place, to: Option<PathB
         // A part of the file must not pass for all of it.
         std::fs::remove_file(&path).context(&shown)?;
     }
-    let size_bytes = received?;
-    let listing = backup::files(client, request).await?;
-    if let ([source], false) = (listing.files.as_slice(), listing.is_folder) {
-        // The file was private while it was incomplete. Nobody else may change or run it as its owner.
-        let mode = std::fs::Permissions::from_mode(source.mode & 0o755);
-        file.set_permissions(mode).context(&shown)?;
-    }
-    let result = serde_json::json!({ "file": path.to_string_lossy(), "size_bytes": size_bytes });
-    app.output.value(&result, |_| {
-        format!("saved {} as {shown}\n", bytes(size_bytes))
-    })
+    Ok(Some(Saved {
+        path,
+        file,
+        size_bytes: received?,
+    }))
 }
 
 /// Returns the number of bytes that it has written.

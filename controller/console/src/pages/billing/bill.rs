@@ -94,8 +94,9 @@ async fn show(visit: Visit) -> Result<Page> {
 async fn children_spending(visit: &Visit) -> Result<Option<Part>> {
     let budget = super::budget::get(visit).await?;
     let spent = cost(budget.children_spent_nanos, &budget.currency);
+    let forecast = cost(budget.forecast_nanos, &budget.currency);
     let text = format!(
-        "Classes and child projects have spent another {spent} this month. The invoice has a line for each project."
+        "Classes and child projects have spent another {spent} this month. With them, the forecast is {forecast}. The invoice has a line for each project."
     );
     Ok((budget.children_spent_nanos != 0).then(|| Part::note(Tone::Busy, text)))
 }

@@ -49,7 +49,7 @@ pub fn routes() -> Vec<Route> {
     use power::{form, submit};
     let routes = vec![
         Route::page("/instances", list).menu(Menu::Servers, 10, "Servers"),
-        Route::page("/instances/{id}", details::show).shows("instance"),
+        Route::page("/instances/{id}", show).shows("instance"),
         Route::page("/instances/{id}/usage", activity::usage),
         Route::page("/instances/{id}/timeline", activity::timeline),
         Route::page("/instances/{id}/log", activity::log),
@@ -106,6 +106,13 @@ pub fn routes() -> Vec<Route> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    match visit.only_assists() {
+        true => activity::terminal(visit).await,
+        false => details::show(visit).await,
+    }
 }
 
 pub fn is_container(instance: &Instance) -> bool {
@@ -165,6 +172,9 @@ fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button
 
 /// Returns the heading, buttons and tabs of an instance's pages.
 fn frame(visit: &Visit, instance: &Instance) -> Page {
+    if visit.only_assists() {
+        return frame_for_assistant(instance);
+    }
     let offer = |label, rest| action(visit, instance, label, rest);
     let is_off = instance.desired_state() != DesiredState::Running
         || matches!(
@@ -197,6 +207,20 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
         .tab("Log", path(instance, "/log"))
         .tab("Terminal", path(instance, "/terminal"))
         .watch(&["instance"]);
+    match is_container(instance) {
+        true => page,
+        false => page.tab("Screen", path(instance, "/screen")),
+    }
+}
+
+/// Returns a frame with only what an assistant may do.
+fn frame_for_assistant(instance: &Instance) -> Page {
+    let mut page = Page::new(&instance.name)
+        .status(Value::from_view(state(instance)))
+        .tab("Terminal", path(instance, "/terminal"));
+    if instance.desired_state() == DesiredState::Stopped {
+        page = page.button(Button::new("Start", path(instance, "/start")).primary());
+    }
     match is_container(instance) {
         true => page,
         false => page.tab("Screen", path(instance, "/screen")),

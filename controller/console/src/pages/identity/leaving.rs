@@ -115,7 +115,9 @@ async fn close(visit: Visit) -> Result<Done> {
     let text = "Its servers and data are being deleted, and you can leave this page. Your login \
                 ends with the project, unless you have another one.";
     let card = Card::untitled().with(Part::text(text));
-    Ok(Done::show(
-        Page::new(format!("{name} is being closed")).card(card),
-    ))
+    let page = Page {
+        ends_login: true,
+        ..Page::new(format!("{name} is being closed"))
+    };
+    Ok(Done::show(page.card(card)))
 }

@@ -1,15 +1,17 @@
 //! The first page of a child project's member. It offers only what they can do.
 
-use nube_client::error::Result;
+use nube_client::error::{Exit, Result};
+use nube_present::sleep::timetable;
 use nube_present::text::minute;
 use nube_proto::v1::{
-    ChildState, DesiredState, Instance, InstanceKind, InstanceState, ListInstancesRequest, Project,
+    ChildState, Class, Collection, DesiredState, Exam, GetOwnClassRequest, Handout, Instance,
+    InstanceKind, InstanceState, ListInstancesRequest, Project,
 };
 
 use crate::pages::billing::bill::cost;
 use crate::pages::billing::budget;
-use crate::view::{Button, Card, Command, Page, Part, Table, Tile, Tone, Value};
-use crate::visit::{Role, Visit};
+use crate::view::{Button, Card, Command, Page, Part, Table, Tile, Tone, Value, for_browser};
+use crate::visit::{Role, Visit, now_ms};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -32,7 +34,14 @@ pub async fn show(visit: &Visit, project: &Project) -> Result<Page> {
         }
         ChildState::Active | ChildState::Unspecified => None,
     };
-    let may_act = obstacle.is_none() && visit.has(Role::Member);
+    let class = match visit.client.call("show class", GetOwnClassRequest {}).await {
+        Err(error) if error.exit() == Exit::NotFound || error.is_unimplemented() => {
+            Class::default()
+        }
+        class => class?,
+    };
+    let pause = pause(&class);
+    let may_act = obstacle.is_none() && pause.is_none() && visit.has(Role::Member);
 
     let mut page = Page::new("Overview");
     if let Some(obstacle) = obstacle {
@@ -42,6 +51,9 @@ pub async fn show(visit: &Visit, project: &Project) -> Result<Page> {
         );
         page = page.card(Card::untitled().note(Tone::Bad, text));
     }
+    let notices = pause.into_iter().chain(class.exams.iter().map(exam_notice));
+    page.cards
+        .extend(notices.map(|text| Card::untitled().note(Tone::Busy, text)));
     let buttons = |server: &Instance| if may_act { buttons(server) } else { Vec::new() };
     let table = Table::with_actions("Your servers", &list.instances, buttons);
     let mut servers = Card::new("Your servers").with(table.or(Part::text("You have no server.")));
@@ -50,12 +62,111 @@ pub async fn show(visit: &Visit, project: &Project) -> Result<Page> {
     if may_act && has_room {
         servers = servers.button(Button::new("Launch a server", "/instances/launch"));
     }
-    Ok(page
+    page = page
         .card(servers)
-        .card(Card::untitled().with(Part::Tiles(what_is_left(project, &budget.currency))))
+        .card(Card::untitled().with(Part::Tiles(what_is_left(project, &budget.currency))));
+    page.cards.extend(coursework(&class));
+    Ok(page
         .command(Command::new("list"))
-        .watch(&["instance"])
-        .every(30))
+        .watch(&["instance", "event"])
+        .every(10))
+}
+
+pub async fn show_to_assistant(visit: &Visit) -> Result<Page> {
+    let list = visit
+        .client
+        .all("list", ListInstancesRequest::default())
+        .await?;
+    let table = Table::with_actions("Servers", &list.instances, buttons);
+    let servers = Card::new("Servers").with(table.or(Part::text("There is none.")));
+    Ok(Page::new("Overview")
+        .card(servers)
+        .command(Command::new("list"))
+        .every(10))
+}
+
+/// Returns why the class keeps the servers from running now, if it does.
+fn pause(class: &Class) -> Option<String> {
+    if let Some(hours) = class
+        .hours
+        .as_ref()
+        .filter(|hours| hours.binding && !hours.open)
+    {
+        return Some(format!(
+            "Your servers run only during lessons. They start again at {}.",
+            minute(hours.until_ms)
+        ));
+    }
+    let is_collecting = class
+        .collections
+        .iter()
+        .any(|collection| collection.waiting > 0);
+    is_collecting.then(|| "Your server is paused while your work is collected.".to_owned())
+}
+
+fn exam_notice(exam: &Exam) -> String {
+    let begins = if exam.running {
+        "now".to_owned()
+    } else {
+        minute(exam.begins_at_ms)
+    };
+    format!(
+        "Exam: from {begins} until {}, your servers have no internet. The terminal and the screen work.",
+        minute(exam.ends_at_ms)
+    )
+}
+
+/// Returns cards with the handouts, the deadlines and the hours, for a class that has them.
+fn coursework(class: &Class) -> Vec<Card> {
+    let handout = |handout: &Handout| {
+        let problem = handout
+            .problems
+            .first()
+            .map(|entry| for_browser(&entry.problem));
+        let state = match handout.delivered {
+            0 => Value::badge("not there yet", Tone::Busy).detail(problem.unwrap_or_default()),
+            _ => Value::badge("on your server", Tone::Good),
+        };
+        vec![
+            Value::from(&handout.name),
+            Value::code(&handout.folder),
+            Value::time(handout.created_at_ms),
+            state,
+        ]
+    };
+    let deadline = |collection: &Collection| {
+        let state = match (collection.begun, collection.collected, collection.waiting) {
+            (false, ..) => Value::badge("open", Tone::Neutral),
+            (true, 1.., _) => Value::badge("collected", Tone::Good),
+            (true, 0, 1..) => Value::badge("collecting", Tone::Busy),
+            (true, 0, 0) => Value::badge("not collected", Tone::Warning),
+        };
+        vec![
+            Value::code(&collection.folder),
+            Value::time(collection.deadline_ms),
+            state,
+        ]
+    };
+    let mut cards = Vec::new();
+    if !class.handouts.is_empty() {
+        let table = Table::new("Handouts", &["Name", "Folder", "Handed out", "State"]);
+        cards.push(
+            Card::new("Handed out").with(table.rows(class.handouts.iter().rev().map(handout))),
+        );
+    }
+    if !class.collections.is_empty() {
+        let mut collections = Vec::from_iter(&class.collections);
+        collections.sort_by_key(|collection| collection.deadline_ms);
+        let table = Table::new("Deadlines", &["Folder", "Deadline", "State"]);
+        cards.push(Card::new("Deadlines").with(table.rows(collections.into_iter().map(deadline))));
+    }
+    cards.extend(
+        class
+            .hours
+            .iter()
+            .map(|hours| Card::new("Hours").with(Part::text(timetable(hours) + "."))),
+    );
+    cards
 }
 
 fn buttons(server: &Instance) -> Vec<Button> {
@@ -79,8 +190,7 @@ fn what_is_left(project: &Project, currency: &str) -> Vec<Tile> {
     let limits = project.limits.clone().unwrap_or_default();
     let mut tiles = Vec::new();
     if limits.ends_at_ms() != 0 {
-        let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-        let left = match limits.ends_at_ms().checked_sub(now_ms) {
+        let left = match limits.ends_at_ms().checked_sub(now_ms()) {
             None => "None".to_owned(),
             Some(ms) if ms < 2 * DAY_MS => nube_present::text::duration(ms / 1000),
             Some(ms) => format!("{} days", ms / DAY_MS),

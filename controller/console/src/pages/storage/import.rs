@@ -10,7 +10,6 @@ use nube_proto::v1::task_service_client::TaskServiceClient;
 use nube_proto::v1::{GetCatalogRequest, ImportImageRequest, UploadImageRequest};
 use tonic::Status;
 
-use crate::access::is_same;
 use crate::action::Done;
 use crate::pages::cluster::operation;
 use crate::route::Route;
@@ -126,12 +125,7 @@ async fn import(visit: Visit) -> Result<Done> {
 /// Streams the request's body to the API as an image, and answers with the URL of the operation's
 /// page. The token is that of the upload form.
 async fn upload(visit: Visit, body: Body) -> Result<Response> {
-    let token = visit.form_token(&visit.link(UPLOAD), &visit.request_id());
-    if !is_same(&visit.get("_token"), &token) {
-        return Err(Error::failed(
-            "This form is from an earlier login. Reload the page.",
-        ));
-    }
+    visit.check_upload_token(UPLOAD)?;
     let first = UploadImageRequest {
         import: Some(request(&visit)),
         size_bytes: visit.number("size")?.unwrap_or(0),

@@ -3,7 +3,7 @@
 mod action;
 pub mod backup;
 mod boot;
-mod files;
+pub mod files;
 pub mod schedule;
 
 use nube_client::error::Result;

@@ -13,7 +13,7 @@ use nube_types::{NetworkId, OperationId, ProjectId};
 use tonic::{Code, Status};
 
 use super::control;
-use super::plan::{Action, Plan, Step};
+use super::plan::{Action, Plan, Seating, Step};
 use crate::api::mutate::{Change, Done, mutate};
 use crate::auth::Permit;
 use crate::context::Context;
@@ -70,7 +70,7 @@ fn check_confirmed(plan: &Plan, confirmed: &[String]) -> Result<(), Status> {
     let mut deletions = plan
         .steps
         .iter()
-        .filter(|step| matches!(step.action, Action::Delete(_)));
+        .filter(|step| matches!(step.action, Action::Delete(_) | Action::Remove(..)));
     let Some(step) = deletions.find(|step| !confirmed.contains(step.name.as_str())) else {
         return Ok(());
     };
@@ -103,13 +103,23 @@ impl Run<'_> {
         let project = match step.action {
             Action::Delete(project) => return self.close(project).await,
             Action::Add(quota) => self.create(plan, step, quota).await?,
-            Action::Update {
-                project,
-                has_new_people,
-            } => {
-                if has_new_people {
-                    self.commit(|_| Command::SetSeatPeople(project, step.seat.people.clone()))
-                        .await?;
+            Action::Remove(project, _) => {
+                return self
+                    .commit(|_| Command::RemoveSeat(project))
+                    .await
+                    .map(drop);
+            }
+            Action::Update { project, seating } => {
+                let people = step.seat.people.clone();
+                let command = match seating {
+                    Seating::Same => None,
+                    Seating::OtherPeople => Some(Command::SetSeatPeople(project, people)),
+                    Seating::OtherTeamName | Seating::Returned => {
+                        Some(Command::Reseat(project, step.seat.team.clone(), people))
+                    }
+                };
+                if let Some(command) = command {
+                    self.commit(|_| command.clone()).await?;
                 }
                 project
             }

@@ -1,4 +1,4 @@
-//! What a parent's admin does with a child's instances.
+//! What a parent's admin or an assistant does with a child's instances.
 
 use nube_proto::v1::{self, ChildAction};
 use nube_state::billing::account::suspension;
@@ -6,6 +6,7 @@ use nube_state::command::{ChangeInstance, PowerAction, RebuildInstance};
 use nube_state::compute::instance::sleep;
 use nube_state::identity::child::Child;
 use nube_state::identity::child::seat::Seat;
+use nube_state::identity::class::{self, reset::Replacement};
 use nube_state::{Command, DesiredState, Instance, InstanceState, Outcome, State, apply};
 use nube_types::ProjectId;
 use tonic::Status;
@@ -30,7 +31,7 @@ pub async fn run(
         return Ok(());
     }
     let state = context.views.now();
-    let child = super::find(&state, permit.project, &change.child)?;
+    let child = super::find(&state, permit, &change.child)?;
     let instances = state.instances_of(child.project, None);
     let instances =
         Vec::from_iter(instances.filter(|instance| instance.desired != DesiredState::Deleted));
@@ -41,12 +42,32 @@ pub async fn run(
         ChildAction::Start => for_each(|instance| Some(power(instance, PowerAction::Start))),
         ChildAction::Stop => for_each(|instance| Some(power(instance, PowerAction::Stop))),
         ChildAction::Sleep => for_each(put_to_sleep),
-        ChildAction::Reset => match instances.iter().min_by_key(|instance| instance.created_at) {
-            Some(oldest) => reset(context, &state, oldest, seat(child)?)?,
-            None => return launch(context, permit, change, child.project, seat(child)?).await,
-        },
+        ChildAction::Reset if permit.assisting.is_some() => {
+            return Err(status::forbidden(
+                "an assistant's reset must keep the previous disk",
+            ));
+        }
+        ChildAction::Reset | ChildAction::ResetKeepingDisk => {
+            match class::server(&state, child.project) {
+                None => return launch(context, permit, change, child.project, seat(child)?).await,
+                Some(server) if change.action() == ChildAction::Reset => {
+                    reset(context, &state, server, seat(child)?)?
+                }
+                Some(_) => {
+                    let user_data = launch::user_data(context, child.project, &[])?;
+                    vec![Command::ResetSeat(
+                        child.project,
+                        Replacement::Template(seat(child)?.image, user_data.into()),
+                    )]
+                }
+            }
+        }
+        ChildAction::UndoReset => vec![undo_reset(&state, child.project, change.since_ms)?],
         ChildAction::Unspecified => {
-            return Err(status::invalid("action", "start, sleep, stop or reset"));
+            return Err(status::invalid(
+                "action",
+                "start, sleep, stop, reset or undo",
+            ));
         }
     };
     // No command is proposed unless all would be accepted.
@@ -70,6 +91,19 @@ pub async fn run(
     mutate(context, change, permit, |_| Ok(last.clone()))
         .await
         .map(drop)
+}
+
+fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Command, Status> {
+    let mut disks = class::reset::replaced_disks(state, project);
+    let (backup, text) = match since_ms {
+        0 => (disks.last(), "no earlier disk of this server is kept"),
+        _ => (
+            disks.find(|backup| backup.created_at.0 >= since_ms),
+            "no reset since then has kept a disk of this server",
+        ),
+    };
+    let backup = backup.ok_or_else(|| status::precondition("NOTHING_TO_UNDO", text.to_owned()))?;
+    Ok(Command::ResetSeat(project, Replacement::Backup(backup.id)))
 }
 
 fn seat(child: &Child) -> Result<&Seat, Status> {

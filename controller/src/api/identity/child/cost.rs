@@ -3,6 +3,7 @@
 use nube_billing::{ADDRESS, DISK, EXPOSED_PORT, IMAGE, SNAPSHOT, UtcMonth};
 use nube_state::identity::child::limits::Limits;
 use nube_state::{Quota, State};
+use nube_types::limits::REPLACED_DISKS_MAX;
 use nube_types::{Nanos, ProjectId};
 
 use crate::wire::convert;
@@ -12,7 +13,8 @@ const HOUR_MS: u64 = 3_600_000;
 /// Returns the most that a child can cost, or `None` if it has no spending limit or no end.
 ///
 /// In the worst case the child reaches its limit at once. Until its deletion it then fills its quota
-/// of storage, addresses and ports, which are still billed at the limit.
+/// of storage, addresses and ports, which are still billed at the limit, and resets keep its
+/// earlier disks.
 pub fn highest(state: &State, parent: ProjectId, quota: &Quota, limits: &Limits) -> Option<Nanos> {
     let end = limits.ends_at?.max(state.time);
     let periods = match limits.is_monthly {
@@ -27,6 +29,10 @@ pub fn highest(state: &State, parent: ProjectId, quota: &Quota, limits: &Limits)
     let hourly = [
         storage(DISK, quota.disk_mib),
         storage(IMAGE, quota.image_mib_max()),
+        quote.hourly(
+            SNAPSHOT,
+            quota.disk_mib.saturating_mul(REPLACED_DISKS_MAX as u64),
+        ),
         quote.hourly(DISK, quota.memory_mib),
         quote.hourly(ADDRESS, quota.addresses_max()),
         quote.hourly(EXPOSED_PORT, quota.exposed_ports_max()),

@@ -1,13 +1,16 @@
 //! Compares a class with its roster. The plan follows from the state alone, so an interrupted run
 //! continues with whatever is still missing.
 
+mod matching;
 mod spec;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
+use nube_billing::UtcMonth;
 use nube_proto::v1::{self, ClassChangeKind};
 use nube_state::billing::account::suspension;
-use nube_state::billing::budget;
+use nube_state::billing::budget::{self, child_limit};
+use nube_state::cluster::version;
 use nube_state::compute::instance::resize;
 use nube_state::compute::instance_type;
 use nube_state::identity::child::seat::{self, Attendee, Seat};
@@ -16,11 +19,12 @@ use nube_state::identity::invitation;
 use nube_state::identity::project::{self, closure};
 use nube_state::site::mail;
 use nube_state::{InstanceType, Project, Quota, Refusal, State, apply};
-use nube_types::{Name, Nanos, ProjectId};
+use nube_types::{Name, Nanos, ProjectId, TimestampMs};
 use tonic::Status;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
+use self::matching::{Matching, identity};
 use self::spec::Spec;
 use super::{control, cost};
 use crate::api::compute::launch;
@@ -35,12 +39,23 @@ const SEAT_NAME_CHARS_MAX: usize = 16;
 
 pub enum Action {
     Add(Quota),
-    /// Replaces the people of this child if `has_new_people`.
     Update {
         project: ProjectId,
-        has_new_people: bool,
+        seating: Seating,
     },
+    /// Takes the child off the roster, and keeps it until this time.
+    Remove(ProjectId, TimestampMs),
     Delete(ProjectId),
+}
+
+/// What changes about the seat of a child that stays.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Seating {
+    Same,
+    OtherPeople,
+    OtherTeamName,
+    /// The child was removed, and is on the roster again.
+    Returned,
 }
 
 /// What one child needs.
@@ -61,15 +76,6 @@ pub struct Plan {
     highest_cost: Nanos,
     currency: String,
     needs_links: bool,
-}
-
-/// Returns the key that matches a seat with the roster: a team's name, or else the person's address.
-fn identity(seat: &Seat) -> (String, &str) {
-    let single = seat.people.first().filter(|_| seat.team.is_empty());
-    (
-        seat.team.to_lowercase(),
-        single.map_or("", |person| &person.email),
-    )
 }
 
 /// Returns whether a child that has no instance can get its seat's. One that cannot is left out, so
@@ -126,50 +132,89 @@ impl Plan {
             needs_links: spec.invites && !mail::is_on(&state),
             spec,
         };
-        plan.compare(&state)?;
-        plan.check_room(&state)
-            .map_err(|refusal| status::from_refusal(&refusal))?;
-        plan.check_capacity(context, &state)?;
+        let removed = plan.compare(&state)?;
+        plan.make_room(context, &state, removed)?;
         if plan.spec.invites {
             check_console(context, &state)?;
         }
         Ok(plan)
     }
 
-    /// Fills in the steps that turn the existing children into the seats of the roster.
-    fn compare(&mut self, state: &State) -> Result<(), Status> {
-        let mut existing = BTreeMap::new();
-        let mut duplicates = Vec::new();
-        for child in child::living(state, self.spec.parent) {
-            let seat = child
-                .seat
-                .as_ref()
-                .filter(|seat| seat.class == self.spec.class);
-            if let Some(seat) = seat.filter(|_| closure::running(state, child.project).is_none()) {
-                duplicates.extend(existing.insert(identity(seat), (child, seat)));
-            }
-        }
-        let mut new_names = BTreeSet::new();
+    /// Fills in the steps that turn the existing children into the seats of the roster. Returns the
+    /// deletions of the children that were removed earlier, in case their room is needed.
+    fn compare(&mut self, state: &State) -> Result<Vec<Step>, Status> {
         let wanted_seats = self.spec.seats.clone();
-        for wanted in &wanted_seats {
-            match existing.remove(&identity(wanted)) {
+        let matching = Matching::new(state, &self.spec)?;
+        let mut new_names = BTreeSet::new();
+        for (wanted, existing) in wanted_seats.iter().zip(matching.existing) {
+            match existing {
                 Some((child, seat)) => self.keep(state, child, seat, wanted)?,
                 None => self.add(state, wanted.clone(), &mut new_names)?,
             }
         }
-        for (child, seat) in existing.into_values().chain(duplicates) {
-            self.steps.push_front(Step {
+        let mut removed = Vec::new();
+        for (child, seat) in matching.unlisted {
+            let project: &Project = resolve::by_id(state, child.project)?;
+            let mut step = Step {
                 action: Action::Delete(child.project),
-                name: resolve::by_id::<Project>(state, child.project)?
-                    .name
-                    .clone(),
+                name: project.name.clone(),
                 seat: seat.clone(),
                 uninvited: Vec::new(),
                 needs_instance: false,
                 leaving: Vec::new(),
-            });
+            };
+            if version::current(state) >= version::V4 {
+                let limits = limits::Limits {
+                    spending: Some(child_limit::used(
+                        state,
+                        child,
+                        UtcMonth::containing(state.time),
+                    )),
+                    ends_at: Some(state.time),
+                    ..child.limits.clone()
+                };
+                self.add_cost(cost::highest(state, child.parent, &project.quota, &limits));
+                if child.removed.is_some() {
+                    removed.push(step);
+                    continue;
+                }
+                let ended_at = child.limits.ends_at.filter(|_| child.has_ended());
+                step.action = Action::Remove(
+                    child.project,
+                    limits.deletion_after(ended_at.unwrap_or(state.time)),
+                );
+            }
+            self.steps.push_front(step);
         }
-        Ok(())
+        Ok(removed)
+    }
+
+    /// Refuses a plan that does not fit. Removed children are deleted early if that makes it fit, as
+    /// few as possible, and first those that were removed earlier.
+    fn make_room(
+        &mut self,
+        context: &Context,
+        state: &State,
+        mut removed: Vec<Step>,
+    ) -> Result<(), Status> {
+        loop {
+            let room = self
+                .check_room(state)
+                .map_err(|refusal| status::from_refusal(&refusal));
+            let Err(refused) = room.and_then(|()| self.check_capacity(context, state)) else {
+                return Ok(());
+            };
+            if let Some(deletion) = removed.pop() {
+                self.steps.push_front(deletion);
+                continue;
+            }
+            let removal = self.steps.iter_mut().find_map(|step| match step.action {
+                Action::Remove(project, _) => Some((step, project)),
+                _ => None,
+            });
+            let (step, project) = removal.ok_or(refused)?;
+            step.action = Action::Delete(project);
+        }
     }
 
     fn add_cost(&mut self, cost: Option<Nanos>) {
@@ -229,7 +274,9 @@ impl Plan {
             &project.quota,
             &child.limits,
         ));
-        if child.limits != self.spec.limits || seat.image != wanted.image {
+        if child.removed.is_none()
+            && (child.limits != self.spec.limits || seat.image != wanted.image)
+        {
             warning::add("those who are in the class already keep their template, limits and end");
         }
         let is_uninvited = |person: &&Attendee| {
@@ -242,14 +289,20 @@ impl Plan {
                 && !invitations.any(|sent| sent.spec.email == person.email && sent.is_open(state))
         };
         let is_leaving = |old: &&Attendee| wanted.people.iter().all(|new| new.email != old.email);
-        let has_new_people = seat.people != wanted.people;
+        let seating = match seat.team.to_lowercase() == wanted.team.to_lowercase() {
+            _ if child.removed.is_some() => Seating::Returned,
+            false => Seating::OtherTeamName,
+            true if seat.people != wanted.people => Seating::OtherPeople,
+            true => Seating::Same,
+        };
         let step = Step {
             action: Action::Update {
                 project: project.id,
-                has_new_people,
+                seating,
             },
             name: project.name.clone(),
             seat: Seat {
+                team: wanted.team.clone(),
                 people: wanted.people.clone(),
                 ..seat.clone()
             },
@@ -258,7 +311,15 @@ impl Plan {
                 && can_launch(state, project, seat),
             leaving: addresses(seat.people.iter().filter(is_leaving)),
         };
-        if has_new_people || step.needs_instance || !step.uninvited.is_empty() {
+        if !seat.team.is_empty() && !step.leaving.is_empty() {
+            warning::add(format!(
+                "{} could be root on the server of {}. Their keys end, but not what they have changed there; \
+                 `cloudctl class reset` removes that, with the team's files",
+                step.leaving.join(" and "),
+                seat.team
+            ));
+        }
+        if seating != Seating::Same || step.needs_instance || !step.uninvited.is_empty() {
             self.steps.push_back(step);
         }
         Ok(())
@@ -350,9 +411,18 @@ impl Step {
     fn message(&self) -> v1::ClassChange {
         let (kind, first_part) = match self.action {
             Action::Add(_) => (ClassChangeKind::Add, Some("create the project")),
-            Action::Update { has_new_people, .. } => (
-                ClassChangeKind::Update,
-                has_new_people.then_some("update its people"),
+            Action::Update { seating, .. } => {
+                let words = match seating {
+                    Seating::Same => None,
+                    Seating::OtherPeople => Some("update its people"),
+                    Seating::OtherTeamName => Some("rename its team"),
+                    Seating::Returned => Some("bring it back with its files"),
+                };
+                (ClassChangeKind::Update, words)
+            }
+            Action::Remove(..) => (
+                ClassChangeKind::Delete,
+                Some("stop it now, and delete it after its grace time"),
             ),
             Action::Delete(_) => (
                 ClassChangeKind::Delete,
@@ -375,6 +445,10 @@ impl Step {
             project_name: self.name.to_string(),
             emails: addresses(&self.seat.people),
             description: parts.join(", "),
+            kept_until_ms: match self.action {
+                Action::Remove(_, until) => until.0,
+                _ => 0,
+            },
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Removes a member or an invited person from a project, in one log entry.
 
+use nube_present::text::plural;
 use nube_state::command::SetRole;
+use nube_state::identity::child;
 use nube_state::identity::invitation::Invitation;
 use nube_state::identity::principal::removal::Removal;
 use nube_state::{Command, State};
@@ -54,6 +56,21 @@ pub fn notes(state: &State, caller: &Caller, typed: &str) -> Vec<String> {
             format!("the key {key} of {owner} has ended, because this member knew it")
         })
         .collect();
+    if !removal.ssh_keys.is_empty() {
+        notes.push("the SSH keys that they added to child projects are revoked".to_owned());
+    }
+    let sent = state.invitations.iter().filter(|invitation| {
+        let (scope, _) = invitation.spec.key;
+        invitation.spec.sender == Some(change.principal)
+            && scope.is_some_and(|scope| child::payer(state, scope) == caller.project)
+            && invitation.is_open(state)
+    });
+    if let count @ 1.. = sent.count() {
+        notes.push(format!(
+            "the links of {} that they sent no longer work; invite again, or upload the class's roster again",
+            plural(count, "invitation")
+        ));
+    }
     notes.extend(removal.billing_address.map(|email| {
         format!("invoices go to the admins instead of {email}; `cloudctl invoice buyer` sets another address")
     }));

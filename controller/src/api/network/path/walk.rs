@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use nube_proto::v1;
 use nube_state::SecurityGroup;
+use nube_state::identity::class::exam;
 use nube_state::network::security_group::Direction;
 use nube_state::network::{route_table, security_group};
 use nube_state::{Address, AddressTarget, Instance, InstanceState, Network, State};
@@ -142,7 +143,7 @@ impl<'a> Walk<'a> {
         // Hairpin NAT: the packet stays in its network, with its private source.
         let has_gateway = self
             .network(from.network)
-            .is_some_and(|network| !network.isolated);
+            .is_some_and(|network| !network.isolated && !exam::is_running(state, network.project));
         let can_hairpin_to = |network| has_gateway && network == from.network;
         let detail = format!("{address} is translated inside the network");
         match held.target {
@@ -348,6 +349,14 @@ impl<'a> Walk<'a> {
     fn gateway(&mut self, network: NetworkId, address: u32) -> Step {
         const STAGE: &str = "internet gateway";
         let name = self.network_name(network);
+        let project = self.network(network).map(|network| network.project);
+        if project.is_some_and(|project| exam::is_running(self.state, project)) {
+            return self.block(
+                STAGE,
+                format!("an exam has cut network {name} off"),
+                "wait for its end",
+            );
+        }
         let isolated = self.network(network).is_none_or(|network| network.isolated);
         if isolated {
             let advice = format!("`cloudctl network attach-gateway {name}`");

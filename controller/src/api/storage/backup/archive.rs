@@ -32,7 +32,7 @@ impl Output {
     }
 }
 
-pub struct Archive {
+pub(super) struct Archive {
     writer: ZipWriter<StreamWriter<Output>>,
     output: Output,
     paths: HashSet<String>,
@@ -72,7 +72,7 @@ fn date(ms: u64) -> Option<DateTime> {
 }
 
 impl Archive {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let output = Output::default();
         Self {
             writer: ZipWriter::new_stream(output.clone()),
@@ -83,8 +83,8 @@ impl Archive {
 
     /// Begins a file or adds a folder, below `folder`. Returns its path, which has a suffix if it
     /// was taken.
-    pub fn add(&mut self, folder: &str, entry: &BackupFile) -> io::Result<String> {
-        let parts = std::iter::once(folder).chain(entry.name.split('/'));
+    pub fn add(&mut self, folder: &[&str], entry: &BackupFile) -> io::Result<String> {
+        let parts = folder.iter().copied().chain(entry.name.split('/'));
         let wanted = Vec::from_iter(parts.map(safe_name)).join("/");
         let path = match self.paths.contains(&wanted) {
             true => format!("{wanted}~{}", self.paths.len()),
@@ -141,7 +141,7 @@ mod test {
                 name: name.to_owned(),
                 ..Default::default()
             };
-            archive.add("work", &entry).expect("added");
+            archive.add(&["work"], &entry).expect("added");
             bytes.extend(archive.write(name.as_bytes()).expect("written"));
         }
         bytes.extend(archive.finish().expect("finished"));

@@ -14,8 +14,8 @@ use nube_proto::agent::v1::{
 };
 use nube_proto::host::reader::{CHUNK_BYTES, MESSAGE_BYTES_MAX, framed};
 use nube_proto::v1;
+use nube_state::Backup;
 use nube_state::storage::volume::Content;
-use nube_state::{Backup, State};
 use nube_types::ability::Ability;
 use nube_types::{InstanceId, NodeId, ProjectId, Share};
 use prost::Message as _;
@@ -34,6 +34,15 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 const PATH_BYTES_MAX: usize = 4096;
 
 pub const ONLY_CHANGES: &str = "a container's backup has only the files that differ from its image";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    Listing,
+    /// A folder that is too large is refused before any data.
+    Everything,
+    /// A folder that is too large is refused after its smaller files.
+    WhatFits,
+}
 
 /// Where a chunk is stored.
 struct Place {
@@ -59,9 +68,12 @@ pub fn unreadable(text: String) -> Status {
     status::precondition("UNREADABLE", text)
 }
 
-fn choose_host(state: &State) -> Result<NodeId, Status> {
+fn choose_host(context: &Context) -> Result<NodeId, Status> {
+    let state = context.views.now();
     let able = state.hosts().filter(|host| {
-        host.reachable && host.impairment.is_none() && host.can(Ability::ReadsBackups)
+        context.agents.is_connected(host.facts.id)
+            && host.impairment.is_none()
+            && host.can(Ability::ReadsBackups)
     });
     let text = "no host can read backups now; one needs release 0.5.0, and must answer";
     let chosen = able.choose(&mut rand::rng());
@@ -127,12 +139,12 @@ impl Reader {
         context: &SharedContext,
         backup: &Backup,
         request: &v1::BackupFilesRequest,
-        wants_contents: bool,
+        wanted: Wanted,
     ) -> Result<Self, Status> {
         field::at_most("path", request.path.len(), PATH_BYTES_MAX)?;
         let share = context.backup_readers.take(backup.project);
         let share = share.ok_or_else(|| status::too_many("downloads and listings of backups"))?;
-        let host = choose_host(&context.views.now())?;
+        let host = choose_host(context)?;
         let index_bytes = usize::try_from(backup.index.size_bytes).unwrap_or(usize::MAX);
         let index = read_part(context, &backup.index.sha256, 0, index_bytes).await?;
         let record = backup.clone();
@@ -156,7 +168,8 @@ impl Reader {
             partition: request.partition,
             path: request.path.clone(),
             is_container_root: backup.content == Content::ContainerRoot,
-            wants_contents,
+            wants_contents: wanted != Wanted::Listing,
+            takes_what_fits: wanted == Wanted::WhatFits,
         };
         link.down.send_in_chunks(framed(&first).into()).await;
         Ok(Self {
@@ -169,6 +182,20 @@ impl Reader {
             is_container_root: first.is_container_root,
             _share: share,
         })
+    }
+
+    /// Starts a reader for the contents of a path, and returns it with that file or folder.
+    pub async fn open(
+        context: &SharedContext,
+        backup: &Backup,
+        request: &v1::BackupFilesRequest,
+        wanted: Wanted,
+    ) -> Result<(Self, v1::BackupFile), Status> {
+        let mut reader = Self::start(context, backup, request, wanted).await?;
+        match reader.next().await? {
+            Some(Message::Entry(top)) => Ok((reader, top)),
+            _ => Err(reader.failed("the reader has sent no file")),
+        }
     }
 
     pub fn failed(&self, cause: &str) -> Status {

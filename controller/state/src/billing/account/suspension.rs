@@ -27,6 +27,7 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
         Command::Invite(invite) => invite.key.0.unwrap_or(project),
         Command::SetRole(change) => change.project.unwrap_or(project),
         Command::RebuildInstance(rebuild) => rebuild.project,
+        Command::ResetSeat(child, _) => *child,
         _ => project,
     };
     match reason(state, project).is_some() && !is_allowed(state, command) {
@@ -67,6 +68,7 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         | CancelOperation(..)
         | ChangePerson(..)
         | EndSession(..)
+        | RemoveSeat(..)
         | RemoveSecurityRule(..)
         | RevokeSshKey(..)
         | RotateAccessKey(..) => true,
@@ -91,6 +93,8 @@ fn is_allowed(state: &State, command: &Command) -> bool {
         RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,
 
         OfferImage(offer) => !offer.offered,
+        ChangeClass(command) => command.change.only_removes(),
+        SetTimetable(_, plan) => plan.is_none(),
         SetBackupSchedule(schedule) => schedule.plan.is_none(),
         SetSeatPeople(project, people) => {
             let seat = child::get(state, *project).and_then(|child| child.seat.as_ref());

@@ -48,6 +48,8 @@ described! {
         Copying => "Being cloned or snapshotted",
         Rescue => "In rescue",
         HeldAtLimit => "Held asleep at a limit",
+        OutsideHours => "Outside the hours of its class",
+        Collecting => "Being collected by its class",
         Asleep => "Asleep",
     }
 }
@@ -98,26 +100,26 @@ fn rules(action: Action) -> [Rule; Condition::ALL.len()] {
     const OTHER: Rule = Rule::AdmitsIf("only one of its volumes is being backed up");
     const FITS: Rule = Rule::AdmitsIf("it needs no more room");
     match action {
-        //                         Lost  Lease Restore Missing   Move Backup Copy  Rescue Held  Asleep
-        Action::Start =>          [NO,   YES,  YES,    NO,       YES, YES,   YES,  YES,   NO_4, YES],
-        Action::Stop =>           [NO,   YES,  YES,    YES,      YES, YES,   YES,  YES,   YES,  YES],
-        Action::Reboot =>         [NO,   RUNS, RUNS,   NO,       YES, YES,   YES,  YES,   NO,   YES],
-        Action::Delete =>         [YES,  YES,  YES,    YES,      YES, OTHER, YES,  YES,   YES,  YES],
-        Action::Sleep =>          [NO_4, RUNS, RUNS,   NO,       NO,  YES,   YES,  NO,    NO_4, YES],
-        Action::Connect =>        [RUNS, RUNS, RUNS,   RUNS,     YES, YES,   YES,  YES,   NO,   YES],
-        Action::Resize =>         [FITS, FITS, YES,    YES,      NO,  YES,   YES,  YES,   FITS, YES],
-        Action::ChangeHardware => [YES,  NO_4, NO_4,   YES,      NO,  YES,   YES,  YES,   NO_4, NO],
-        Action::ChangePolicy =>   [NO_4, NO_4, YES,    NO,       NO,  YES,   YES,  YES,   NO_4, NO],
-        Action::ChangeDisc =>     [YES,  YES,  YES,    YES,      NO,  YES,   YES,  YES,   YES,  YES],
-        Action::BootFromDisc =>   [NO,   NO_4, NO_4,   NO,       NO,  YES,   YES,  NO,    NO_4, YES],
-        Action::Rescue =>         [NO_4, NO_4, NO_4,   NO,       NO,  YES,   YES,  YES,   NO_4, YES],
-        Action::Rebuild =>        [NO,   NO,   NO_4,   YES,      NO,  NO_4,  NO_4, YES,   NO_4, YES],
-        Action::Restore =>        [YES,  YES,  NO,     YES,      NO,  NO,    NO_4, YES,   YES,  YES],
-        Action::Copy =>           [NO_4, NO_4, NO_4,   HAS_DISK, YES, YES,   YES,  YES,   YES,  YES],
-        Action::BackUp =>         [NO,   NO_4, NO,     HAS_DISK, YES, OTHER, YES,  YES,   NO_4, YES],
-        Action::Attach =>         [NO,   NO_4, NO_4,   YES,      NO,  YES,   YES,  YES,   YES,  YES],
-        Action::Detach =>         [YES,  YES,  NO_4,   YES,      NO,  YES,   YES,  YES,   YES,  YES],
-        Action::Move =>           [NO_4, NO_4, YES,    NO,       NO,  YES,   YES,  YES,   NO,   YES],
+        //                         Lost  Lease Restore Missing   Move Backup Copy  Rescue Held  Hours Collect Asleep
+        Action::Start =>          [NO,   YES,  YES,    NO,       YES, YES,   YES,  YES,   NO_4, NO,   NO,     YES],
+        Action::Stop =>           [NO,   YES,  YES,    YES,      YES, YES,   YES,  YES,   YES,  YES,  YES,    YES],
+        Action::Reboot =>         [NO,   RUNS, RUNS,   NO,       YES, YES,   YES,  YES,   NO,   NO,   NO,     YES],
+        Action::Delete =>         [YES,  YES,  YES,    YES,      YES, OTHER, YES,  YES,   YES,  YES,  NO,     YES],
+        Action::Sleep =>          [NO_4, RUNS, RUNS,   NO,       NO,  YES,   YES,  NO,    NO_4, YES,  YES,    YES],
+        Action::Connect =>        [RUNS, RUNS, RUNS,   RUNS,     YES, YES,   YES,  YES,   NO,   NO,   NO,     YES],
+        Action::Resize =>         [FITS, FITS, YES,    YES,      NO,  YES,   YES,  YES,   FITS, YES,  YES,    YES],
+        Action::ChangeHardware => [YES,  NO_4, NO_4,   YES,      NO,  YES,   YES,  YES,   NO_4, YES,  YES,    NO],
+        Action::ChangePolicy =>   [NO_4, NO_4, YES,    NO,       NO,  YES,   YES,  YES,   NO_4, YES,  YES,    NO],
+        Action::ChangeDisc =>     [YES,  YES,  YES,    YES,      NO,  YES,   YES,  YES,   YES,  YES,  YES,    YES],
+        Action::BootFromDisc =>   [NO,   NO_4, NO_4,   NO,       NO,  YES,   YES,  NO,    NO_4, NO,   NO,     YES],
+        Action::Rescue =>         [NO_4, NO_4, NO_4,   NO,       NO,  YES,   YES,  YES,   NO_4, NO,   NO,     YES],
+        Action::Rebuild =>        [NO,   NO,   NO_4,   YES,      NO,  NO_4,  NO_4, YES,   NO_4, YES,  NO,     YES],
+        Action::Restore =>        [YES,  YES,  NO,     YES,      NO,  NO,    NO_4, YES,   YES,  YES,  NO,     YES],
+        Action::Copy =>           [NO_4, NO_4, NO_4,   HAS_DISK, YES, YES,   YES,  YES,   YES,  YES,  YES,    YES],
+        Action::BackUp =>         [NO,   NO_4, NO,     HAS_DISK, YES, OTHER, YES,  YES,   NO_4, YES,  YES,    YES],
+        Action::Attach =>         [NO,   NO_4, NO_4,   YES,      NO,  YES,   YES,  YES,   YES,  YES,  YES,    YES],
+        Action::Detach =>         [YES,  YES,  NO_4,   YES,      NO,  YES,   YES,  YES,   YES,  YES,  YES,    YES],
+        Action::Move =>           [NO_4, NO_4, YES,    NO,       NO,  YES,   YES,  YES,   NO,   YES,  YES,    YES],
     }
 }
 
@@ -183,6 +185,11 @@ impl Condition {
                 budget::check_limit(state, instance.project).err()
             }
             Self::HeldAtLimit => None,
+            Self::OutsideHours => crate::compute::timetable::check_open(state, instance).err(),
+            Self::Collecting => {
+                let why = "is paused while its class collects the work; try again in a few minutes";
+                crate::identity::class::collection::awaits(state, instance).then(|| conflict(why))
+            }
             Self::Asleep => instance.is_billed_asleep().then(|| Refusal::WrongState {
                 name: instance.name.clone(),
                 state: "asleep".to_owned(),

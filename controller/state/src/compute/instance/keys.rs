@@ -230,16 +230,20 @@ pub(crate) fn change(
 
 /// Revokes a key. Every instance is updated, because its owner may have added the key by hand.
 pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcome, Refusal> {
-    let project = command.project;
-    let key = marker(&command.public_key);
-    project::find(state, project)?;
+    project::find(state, command.project)?;
+    revoke_in(state, command.project, &command.public_key);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn revoke_in(state: &mut State, project: ProjectId, public_key: &str) {
+    let key = marker(public_key);
     let registered = ssh_key::of_project(state, project)
         .filter(|registered| marker(&registered.public_key) == key);
     for id in registered
         .map(|registered| registered.id)
         .collect::<Vec<_>>()
     {
-        ssh_key::delete(state, project, id)?;
+        ssh_key::forget(state, id);
     }
     let mut markers = revoked(state, project).to_vec();
     markers.retain(|listed| listed != key);
@@ -255,7 +259,6 @@ pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcom
         changes.is_revoking |= had_key || changes.removed.iter().any(|(removed, _)| removed == key);
         instance::store(state, instance);
     }
-    Ok(Outcome::Done)
 }
 
 /// Returns the markers of the keys that the project has revoked.

@@ -132,6 +132,7 @@ fn create(
         instance.security_groups.clone_from(&groups);
         state.mac_count += 1;
         instance.mac = network::mac(state.mac_count);
+        crate::compute::timetable::defer_first_start(state, &mut instance);
         instance::store(state, instance);
         if !has_root_volume {
             crate::storage::backup::protection::apply_default(state, new.id);

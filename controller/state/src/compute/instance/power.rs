@@ -12,6 +12,7 @@ use crate::cluster::{problem, trust, version};
 use crate::command::{ChangeInstance, PowerAction};
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::compute::timetable;
 use crate::identity::child::{self, Child};
 use crate::identity::project;
 use crate::network::{address, load_balancer};
@@ -78,6 +79,7 @@ pub(crate) fn start(state: &mut State, instance: Instance) -> Result<(), Refusal
     }
     loss::check_disks(state, &instance)?;
     budget::check_limit(state, instance.project)?;
+    timetable::check_open(state, &instance)?;
     begin_start(state, instance);
     Ok(())
 }
@@ -128,11 +130,15 @@ fn renew_writers(state: &mut State, instance: &Instance) {
     }
 }
 
-/// Stops an instance for a spending limit or a suspension. One that was lost with its host is left
-/// alone, so that it keeps that reason.
+/// Stops an instance for a spending limit, a suspension or the hours of its class.
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
+    let reason = limit_reason(state, instance.project);
+    stop_unless_lost(state, instance, reason);
+}
+
+/// Stops an instance. One that was lost with its host is left alone, so that it keeps that reason.
+pub(crate) fn stop_unless_lost(state: &mut State, instance: Instance, reason: Reason<'_>) {
     if !instance.keeps_disks() || !trust::is_stranded(state, &instance) {
-        let reason = limit_reason(state, instance.project);
         stop(state, instance, false, reason.to_string());
     }
 }
@@ -142,6 +148,8 @@ fn limit_reason(state: &State, project: ProjectId) -> Reason<'static> {
         Reason::Suspended
     } else if child::get(state, project).is_some_and(Child::has_ended) {
         Reason::ProjectEnded
+    } else if timetable::is_closed(state, project) {
+        Reason::OutsideHours
     } else {
         Reason::SpendingLimit
     }
@@ -157,10 +165,14 @@ pub(crate) fn start_unless_limited(state: &mut State, mut instance: Instance) {
     }
     // A limit that only refuses new work lets the instances run that ran before.
     let is_closing = project::closure::running(state, project).is_some();
-    if !is_closing && budget::in_force(state, project) != Some(budget::Action::Stop) {
+    if !is_closing && !budget::is_halted(state, project) {
         return begin_start(state, instance);
     }
     instance.reason = limit_reason(state, project).to_string();
+    // The next lesson starts it.
+    if limit_reason(state, project) == Reason::OutsideHours {
+        return instance::store(state, instance);
+    }
     let cause = format!(
         "it was stopped by work on its host, and cannot start again, because {}; start it when \
          the limit is lifted",
@@ -258,4 +270,5 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     instance::store(state, instance.clone());
     volume::attach::forget_instance(state, &instance);
     schedule::forget(state, Origin::Instance(instance.id));
+    state.timetables.remove(&instance.id);
 }

@@ -71,7 +71,9 @@ pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Ou
     if let Some(user_data) = &command.user_data_sealed {
         instance.user_data_sealed.clone_from(user_data);
     }
-    replace_disk(state, instance, command.image)
+    let outcome = replace_disk(state, instance, command.image)?;
+    crate::identity::class::handout::note_rebuild(state, command);
+    Ok(outcome)
 }
 
 /// Returns the next step for an instance that was lost with its host. Before cluster version 3,

@@ -13,7 +13,7 @@ use nube_types::sleep::{Entry, Policy, RESOURCE_PREFIX};
 use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, ProjectId, TimestampMs};
 
 use super::{DesiredState, Instance, InstanceState};
-use crate::billing::budget::{self, Action};
+use crate::billing::budget;
 use crate::billing::{ledger, usage};
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
@@ -192,7 +192,7 @@ pub(crate) fn resend_policies(state: &mut State) {
 }
 
 fn is_limited(state: &State, instance: &Instance) -> bool {
-    budget::in_force(state, instance.project) == Some(Action::Stop)
+    budget::is_halted(state, instance.project)
 }
 
 pub(crate) fn request(
@@ -204,6 +204,9 @@ pub(crate) fn request(
     let mut instance = instance::living(state, project, id)?.clone();
     if is_limited(state, &instance) {
         budget::check_limit(state, project)?;
+        if request == Request::Wake {
+            crate::compute::timetable::check_open(state, &instance)?;
+        }
     }
     if !instance.is_up() {
         return Err(Refusal::WrongState {

@@ -121,7 +121,9 @@ fn plan_restarts<'a>(
     plan: &mut Plan,
 ) {
     let mut held = staying.filter(|instance| is_held(state, instance.id));
-    if crate::billing::budget::check_limit(state, group.project).is_err() {
+    if crate::billing::budget::check_limit(state, group.project).is_err()
+        || crate::compute::timetable::is_closed(state, group.project)
+    {
         plan.is_held = held.next().is_some();
         return;
     }

@@ -1,12 +1,14 @@
-//! A child's place in a class. A class has no record of its own: it is the seats that name it.
+//! A child's place in a class. A class exists for as long as a seat names it.
 
 use minicbor::{Decode, Encode};
-use nube_types::{ImageId, Name, PrincipalId, ProjectId};
+use nube_types::{ImageId, Name, PrincipalId, ProjectId, TimestampMs};
 
 use super::Child;
+use super::end::Phase;
+use crate::billing::budget;
 use crate::cluster::event::Note;
 use crate::identity::invitation;
-use crate::identity::principal::{self, SetRole, removal::Removal};
+use crate::identity::principal;
 use crate::table::Record;
 use crate::{Outcome, Refusal, State};
 
@@ -34,6 +36,13 @@ pub struct Attendee {
     pub name: String,
 }
 
+/// What a removal has changed, so that it can be undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Removed {
+    #[n(0)]
+    pub earlier_end: Option<TimestampMs>,
+}
+
 impl Child {
     pub fn people(&self) -> &[Attendee] {
         self.seat.as_ref().map_or(&[], |seat| &seat.people)
@@ -41,7 +50,7 @@ impl Child {
 
     /// Returns its keys in the index of seats by address.
     pub(crate) fn attendances(&self) -> impl Iterator<Item = (String, ProjectId)> {
-        let people = self.people().iter();
+        let people = self.people().iter().filter(|_| self.removed.is_none());
         people.map(|attendee| (attendee.email.clone(), self.project))
     }
 }
@@ -83,33 +92,73 @@ pub(crate) fn set_people(
     leaving.retain(|old| seat.people.iter().all(|new| new.email != old.email));
     super::store(state, child);
     for attendee in leaving {
-        remove(state, project, &attendee.email)?;
+        end_access(state, project, &attendee.email)?;
+    }
+    Ok(Outcome::Project(project))
+}
+
+/// Takes a seat off the roster. Its servers stop, and its grace time begins unless it has ended.
+pub(crate) fn remove(state: &mut State, project: ProjectId) -> Result<Outcome, Refusal> {
+    let child = super::find(state, project)?;
+    if child.seat.is_none() {
+        return Err(Refusal::invalid("child", "it belongs to no class"));
+    }
+    if child.removed.is_some() {
+        return Ok(Outcome::Project(project));
+    }
+    budget::act_and_waive(state, project);
+    let mut child = super::find(state, project)?.clone();
+    child.removed = Some(Removed {
+        earlier_end: child.limits.ends_at,
+    });
+    if !child.has_ended() {
+        child.limits.ends_at = Some(state.time);
+        child.phase = Phase::Ended(state.time);
+    }
+    let people = child.people().to_vec();
+    super::store(state, child);
+    budget::halt_all(state, project);
+    for attendee in people {
+        end_access(state, project, &attendee.email)?;
+    }
+    Ok(Outcome::Project(project))
+}
+
+/// Renames a seat's team and replaces its people. A removed seat gets its earlier end back.
+pub(crate) fn reseat(
+    state: &mut State,
+    project: ProjectId,
+    team: String,
+    people: Vec<Attendee>,
+) -> Result<Outcome, Refusal> {
+    set_people(state, project, people)?;
+    let mut child = super::find(state, project)?.clone();
+    if let Some(seat) = &mut child.seat {
+        seat.team = team;
+    }
+    let returns = child.removed.is_some();
+    if let Some(removed) = child.removed.take()
+        && removed.earlier_end != child.limits.ends_at
+    {
+        child.limits.ends_at = removed.earlier_end;
+        child.phase = Phase::Active;
+    }
+    super::store(state, child);
+    if returns {
+        crate::identity::class::exam::join(state, project);
     }
     Ok(Outcome::Project(project))
 }
 
 /// Ends the invitations and the role of an address, and its account if that has no other role.
-fn remove(state: &mut State, project: ProjectId, email: &str) -> Result<(), Refusal> {
+fn end_access(state: &mut State, project: ProjectId, email: &str) -> Result<(), Refusal> {
     let invitations = invitation::of_scope(state, Some(project))
         .filter(|invitation| invitation.spec.email == email);
     for key in Vec::from_iter(invitations.map(Record::key)) {
         invitation::close(state, key)?;
     }
     for member in Vec::from_iter(accounts(state, project, email)) {
-        let removal = SetRole {
-            principal: member,
-            project: Some(project),
-            role: None,
-        };
-        principal::bind(state, &removal)?;
-        Removal::plan(state, member, project).carry_out(state, project);
-        if state
-            .principals
-            .get(&member)
-            .is_some_and(|former| former.roles.is_empty())
-        {
-            principal::delete(state, member)?;
-        }
+        principal::expel(state, member, project);
     }
     Ok(())
 }
@@ -117,4 +166,17 @@ fn remove(state: &mut State, project: ProjectId, email: &str) -> Result<(), Refu
 pub(crate) fn note(state: &State, project: ProjectId, people: Vec<Attendee>) -> Note {
     let addresses = Vec::from_iter(people.into_iter().map(|attendee| attendee.email));
     super::note("child.people", state, project).detail(addresses.join(" "))
+}
+
+pub(crate) fn note_remove(state: &State, project: ProjectId) -> Note {
+    super::note("child.remove", state, project)
+}
+
+pub(crate) fn note_reseat(
+    state: &State,
+    project: ProjectId,
+    _: String,
+    people: Vec<Attendee>,
+) -> Note {
+    note(state, project, people)
 }

@@ -95,8 +95,8 @@ pub(crate) fn check_unused(state: &State, image: &Image) -> Result<(), Refusal> 
         return Ok(());
     }
     let why = format!(
-        "is used by the class {}; first give it another template with `cloudctl class template \
-         --reset`, or delete it",
+        "is used by the class {}; give it another template with `cloudctl class template \
+         --reset`, delete its collections, and wait until the replaced disks have expired",
         classes.join(" and the class ")
     );
     Err(Refusal::conflict(Kind::Image, image.name(), why))

@@ -265,7 +265,7 @@ fn bind(state: &mut State, command: SetRole) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Gives the person exactly the roles of the claims, and those of the seats with their address.
+/// Gives the person exactly the roles of the claims, and those that classes give their address.
 pub(super) fn confirm(
     state: &mut State,
     person: &mut Person,
@@ -285,6 +285,12 @@ pub(super) fn confirm(
     claims.roles.extend(seats.map(|project| RoleBinding {
         project: Some(project),
         role: crate::AccessRole::Member,
+    }));
+    let room = nube_types::limits::ROLES_PER_PRINCIPAL_MAX.saturating_sub(claims.roles.len());
+    let assisted = crate::identity::class::assistant::of_address(state, &claims.email).take(room);
+    claims.roles.extend(assisted.map(|(parent, _)| RoleBinding {
+        project: Some(parent),
+        role: crate::AccessRole::Assistant,
     }));
     for &RoleBinding { project, .. } in old.iter().chain(&claims.roles) {
         let role = claims

@@ -7,6 +7,8 @@ use nube_billing::party::Party;
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 
 use crate::cluster::version;
+use crate::compute::instance::keys;
+use crate::identity::class::assistant;
 use crate::identity::invitation::{self, InvitationKey};
 use crate::identity::{access_key, child};
 use crate::state::State;
@@ -19,6 +21,10 @@ pub struct Removal {
     pub invitations: Vec<InvitationKey>,
     /// Its address, if the project's invoices go there.
     pub billing_address: Option<String>,
+    /// The SSH keys that are revoked, each with the child project that has it.
+    pub ssh_keys: BTreeSet<(ProjectId, String)>,
+    /// Its address, if that leaves the assistants of the project's classes.
+    assistant: Option<String>,
 }
 
 impl Removal {
@@ -46,6 +52,10 @@ impl Removal {
             access_keys: access_key::with_dependents(state, known_keys.map(|key| key.id).collect()),
             invitations: invitations.map(|invitation| invitation.spec.key).collect(),
             billing_address: email.filter(ends_billing).cloned(),
+            ssh_keys: ssh_keys(state, principal, project),
+            assistant: email
+                .filter(|email| !has_other_member(state, project, principal, email))
+                .cloned(),
         }
     }
 
@@ -55,6 +65,12 @@ impl Removal {
             state
                 .invitations
                 .update(key, |invitation| invitation.is_closed = true);
+        }
+        for (child, public_key) in &self.ssh_keys {
+            keys::revoke_in(state, *child, public_key);
+        }
+        if let Some(email) = &self.assistant {
+            assistant::forget_member(state, project, email);
         }
         let Some(email) = self.billing_address else {
             return;
@@ -66,6 +82,32 @@ impl Removal {
             }
         });
     }
+}
+
+/// Returns the SSH keys that the principal has added to this child, or to this parent's children.
+/// A child that it leaves also loses the keys that only its instances still have, because nobody
+/// knows whose they are.
+fn ssh_keys(
+    state: &State,
+    principal: PrincipalId,
+    project: ProjectId,
+) -> BTreeSet<(ProjectId, String)> {
+    if version::current(state) < version::V4 {
+        return BTreeSet::new();
+    }
+    let added = state.ssh_keys.iter().filter(|key| {
+        key.added_by == Some(principal)
+            && (key.project == project || child::parent_of(state, key.project) == Some(project))
+    });
+    let mut keys = BTreeSet::from_iter(added.map(|key| (key.project, key.public_key.clone())));
+    if child::parent_of(state, project).is_some() {
+        let installed = state
+            .instances_of(project, None)
+            .flat_map(|instance| instance.ssh_keys.iter().zip(&instance.authorized_keys));
+        let unregistered = installed.filter(|(id, _)| state.ssh_keys.get(id).is_none());
+        keys.extend(unregistered.map(|(_, line)| (project, line.clone())));
+    }
+    keys
 }
 
 fn has_address(buyer: &Party, email: &str) -> bool {

@@ -17,6 +17,7 @@ use crate::cluster::operation::{self, Operation, Status, Work};
 use crate::cluster::trust;
 use crate::compute::hardware::{self, Boot};
 use crate::compute::instance::{self};
+use crate::identity::class::{self, Purpose};
 use crate::identity::project;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
@@ -27,8 +28,8 @@ use crate::storage::loss::{self, OwnDisk};
 use crate::storage::volume::{self, Content, Volume};
 use crate::storage::{backup, released};
 
-pub(crate) use begin::start;
 pub(super) use begin::start_as;
+pub(crate) use begin::{start, start_for_class};
 
 /// The limit is enough for the largest volume, and small enough for a log entry.
 const PACKS_MAX: usize = 2_048;
@@ -54,6 +55,9 @@ pub struct BackupJob {
     /// See [`StartBackup::reads_all`].
     #[cbor(n(6), skip_if = "std::ops::Not::not")]
     pub reads_all: bool,
+    /// The purpose is set if a class makes the backup.
+    #[n(7)]
+    pub purpose: Option<Purpose>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -264,11 +268,10 @@ pub(crate) fn announce(
         .map(|(sha256, _)| sha256)
         .collect();
     let reserved = backup::unseen(files.new_blobs(), &mut seen);
-    project::check_disk(
-        state,
-        operation.project,
-        Mib(reserved.0.saturating_sub(job.reserved.0)),
-    )?;
+    if job.purpose.is_none() {
+        let more = Mib(reserved.0.saturating_sub(job.reserved.0));
+        project::check_disk(state, operation.project, more)?;
+    }
     let sizes = files.new_blobs().map(|file| file.size_bytes);
     operation.done_bytes = 0;
     operation.total_bytes = sizes.fold(0, u64::saturating_add);
@@ -318,11 +321,15 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
     if job.is_scheduled {
         changed.extend(schedule::succeeded(state, operation.disk));
     }
-    for origin in changed {
-        backup::meter(state, operation.project, origin);
-    }
     for operation in operations {
         operation::end(state, operation, Status::Succeeded, "");
+    }
+    if let Some(purpose) = &job.purpose {
+        class::after_backup(state, operation.project, purpose, Ok(BackupId(id.0)));
+        changed.extend(backup::remove_unneeded_of_class(state, operation.project));
+    }
+    for origin in changed {
+        backup::meter(state, operation.project, origin);
     }
     Ok(Outcome::Made(id.0))
 }
@@ -366,6 +373,7 @@ fn build_backup(state: &State, id: OperationId) -> Result<(Operation, Backup), R
         is_damaged: damage::has_marked(state, files.blobs()),
         is_held: false,
         is_suspect: false,
+        is_of_class: job.purpose.is_some(),
         full_read_at,
         id: BackupId(id.0),
         project,
@@ -402,7 +410,7 @@ pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, pr
             released::note(state, operation.project, released::Files::Backups, bytes);
             crate::label::forget(state, Kind::Backup, operation.id.0);
             // A failure is reported once, for the root disk.
-            if job.part_of.is_none() && status == Status::Failed {
+            if job.part_of.is_none() && job.purpose.is_none() && status == Status::Failed {
                 if job.is_scheduled {
                     schedule::failed(state, operation.disk, problem);
                 } else {
@@ -411,6 +419,14 @@ pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, pr
             }
         }
         operation::end(state, operation, status, problem);
+    }
+    if let Some(purpose) = operation.as_backup().and_then(|job| job.purpose.as_ref()) {
+        let problem = if problem.is_empty() {
+            "its backup was cancelled"
+        } else {
+            problem
+        };
+        class::after_backup(state, operation.project, purpose, Err(problem));
     }
 }
 

@@ -261,6 +261,7 @@ fn expired(state: &State, schedule: &BackupSchedule) -> Vec<Backup> {
     let stays = |backup: &&Backup| {
         kept.contains(&backup.id)
             || backup.is_held
+            || crate::identity::class::collection::is_needed(state, backup)
             || reference::check_unused(state, *backup).is_err()
     };
     let old = sets.iter().filter(|set| !set.iter().any(stays));

@@ -7,12 +7,13 @@ use nube_types::{BackupId, ImageId, Mib, NodeId, OperationId};
 
 use super::plan::{Disk, Fill, Plan};
 use super::{Restored, recovery};
-use crate::billing::budget::{self, Action};
+use crate::billing::budget;
 use crate::cluster::event::{self, Note};
 use crate::cluster::operation::{self, Work, moves};
 use crate::cluster::{node, problem, trust, version};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState, pinned, rebuild};
 use crate::compute::{hardware, placement};
+use crate::identity::class::{collection, handout};
 use crate::network::uplink;
 use crate::storage::backup::{self, Backup, Origin, schedule};
 use crate::storage::volume::{self, Volume, refill};
@@ -154,6 +155,12 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
                 }
             }
         }
+        if let Some(backup) = plan.root_backup() {
+            handout::note_restore(state, plan.instance, backup.created_at);
+            if collection::awaits(state, plan.instance) {
+                collection::take(state, backup.project, backup.id);
+            }
+        }
         state.notes.push(note(&plan));
 
         job.epoch = resource::get::<Instance>(state, &plan.instance.id)?.epoch;
@@ -260,7 +267,7 @@ fn recover(
     }
     rebuild::start_placement(state, &mut instance)?;
     instance.force = false;
-    if budget::in_force(state, instance.project) == Some(Action::Stop) {
+    if budget::is_halted(state, instance.project) {
         instance.desired = DesiredState::Stopped;
     }
     if instance.desired == DesiredState::Stopped {

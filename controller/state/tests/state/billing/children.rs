@@ -431,27 +431,6 @@ fn single_sign_on_admits_a_person_for_as_long_as_they_have_a_seat() {
 }
 
 #[test]
-fn the_commands_of_a_term_are_recorded() {
-    let template = child::template::SetClassTemplate {
-        parent: PROJECT,
-        class: fixture::name("linux"),
-        image: nube_types::ImageId(183),
-    };
-    let Command::CreateChild(mut student) = create(ProjectId(183), Limits::default()) else {
-        unreachable!("it creates a child");
-    };
-    student.seat.as_mut().expect("a seat").instance_type = "n1.micro".to_owned();
-    let commands = [
-        fixture::raise_version(4),
-        Command::AllowChildren(PROJECT, 3, 1),
-        Command::CreateChild(student),
-        Command::RegisterImage(fixture::image(template.image, "exam")),
-        Command::SetClassTemplate(template),
-    ];
-    fixture::recorded::record("version_4_with_classes", &commands);
-}
-
-#[test]
 fn the_commands_of_children_are_recorded() {
     let soon = Limits {
         ends_at: Some(at_ms(144 * HOUR_MS)),

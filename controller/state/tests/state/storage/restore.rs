@@ -7,7 +7,7 @@ pub mod cloud;
 mod displaced;
 mod in_place;
 mod lease;
-mod loss;
+pub mod loss;
 mod random;
 mod recovery;
 mod root_volume;

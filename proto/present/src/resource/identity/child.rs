@@ -2,37 +2,75 @@
 
 use std::collections::BTreeMap;
 
-use jiff::civil::Date;
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use jiff::tz::TimeZone;
 use nube_proto::v1::{
     Attendee, Child, ChildLimits, ChildState, ClassChange, ClassChangeKind, ClassPlan,
 };
 
 use crate::expiry::parse_span;
-use crate::price_book::parse_effective;
 use crate::resource::compute::instance;
 use crate::sleep::span;
 use crate::text::{amount, cents, enum_word, money, or_dash, plural, time};
 use crate::view::{Fields, Heading, Tone, Value, View};
 
-/// Reads a future date, time or duration as Unix milliseconds. A date means the last second of
-/// that day. Dates, and times without an offset, are in UTC.
-pub fn parse_end(text: &str, now_ms: u64) -> Result<u64, String> {
-    const FORMS: &str = "give a date such as 2027-07-31, a time such as 2027-07-31T18:00+02:00, \
-                         or a duration such as 8h or 90d";
+/// Reads a future time or a duration as Unix milliseconds. A date means the last second of that day,
+/// and a time of day that of today. `zone` applies unless the text has an offset.
+pub fn parse_future(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, String> {
+    const FORMS: &str = "give a date such as 2027-07-31, a time such as 14:30, 2027-07-31T18:00 or \
+                         2027-07-31T18:00+02:00, or a duration such as 8h or 90d";
     let text = text.trim();
-    let is_date = text.parse::<Date>().is_ok() && !text.contains(['T', 't', ' ']);
-    let end_ms = match parse_span(&text.to_ascii_lowercase().replace(' ', "")) {
+    let time_ms = match parse_span(&text.to_ascii_lowercase().replace(' ', "")) {
         Some(seconds) => seconds
             .checked_mul(1000)
             .and_then(|span_ms| now_ms.checked_add(span_ms)),
-        None if is_date => parse_effective(&format!("{text}T23:59:59")).ok(),
-        None => parse_effective(text).ok(),
+        None if text.eq_ignore_ascii_case("now") => Some(now_ms),
+        None => {
+            instant(text, now_ms, zone).map(|time| time.as_millisecond().try_into().unwrap_or(0))
+        }
     };
-    match end_ms {
-        Some(end_ms) if end_ms > now_ms => Ok(end_ms),
-        Some(_) => Err("the end must be in the future".to_owned()),
+    match time_ms {
+        Some(time_ms) if time_ms > now_ms => Ok(time_ms),
+        Some(_) => Err("it must be in the future".to_owned()),
         None => Err(FORMS.to_owned()),
     }
+}
+
+/// Reads a past time, or a duration before now, as Unix milliseconds.
+pub fn parse_past(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, String> {
+    let text = text.trim();
+    let time_ms = match parse_span(&text.to_ascii_lowercase().replace(' ', "")) {
+        Some(seconds) => now_ms.checked_sub(seconds.saturating_mul(1000)),
+        // A date alone would mean the end of its day.
+        None if !text.contains(':') => None,
+        None => instant(text, now_ms, zone).and_then(|time| time.as_millisecond().try_into().ok()),
+    };
+    let rule = "give a past time such as 9:30 or '2027-02-01 09:30', or a duration such as 3h";
+    time_ms
+        .filter(|time_ms| *time_ms <= now_ms)
+        .ok_or_else(|| rule.to_owned())
+}
+
+fn instant(text: &str, now_ms: u64, zone: &TimeZone) -> Option<Timestamp> {
+    if let Ok(with_offset) = text.parse() {
+        return Some(with_offset);
+    }
+    // jiff would ignore a zone's name in brackets, and an offset after a time of day.
+    let is_plain = |letter: char| letter.is_ascii_digit() || "-:.Tt ".contains(letter);
+    let local: DateTime = if !text.chars().all(is_plain) {
+        return None;
+    } else if text.contains(':') && !text.contains('-') {
+        let today = zone.to_datetime(Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?);
+        let hour_digits = text.find(':')?;
+        let padded = format!("{}{text}", "0".repeat(2_usize.saturating_sub(hour_digits)));
+        today.date().to_datetime(padded.parse().ok()?)
+    } else if text.contains(['T', 't', ' ']) {
+        text.parse().ok()?
+    } else {
+        text.parse::<Date>().ok()?.at(23, 59, 59, 0)
+    };
+    zone.to_timestamp(local).ok()
 }
 
 /// Returns the state in words, which are empty for a project that is not a child.
@@ -54,6 +92,13 @@ fn spending_limit(limits: &ChildLimits) -> String {
     }
 }
 
+/// Returns when a child that has an end is deleted.
+pub fn deletion_ms(limits: &ChildLimits) -> u64 {
+    limits
+        .ends_at_ms()
+        .saturating_add(u64::from(limits.grace_seconds()) * 1000)
+}
+
 /// Adds the limits that are set to a list of details.
 pub fn with_limits(fields: Fields, limits: Option<&ChildLimits>) -> Fields {
     let Some(limits) = limits else {
@@ -66,7 +111,6 @@ pub fn with_limits(fields: Fields, limits: Option<&ChildLimits>) -> Fields {
     };
     let idle_seconds = limits.idle_sleep_seconds();
     let ends_at_ms = limits.ends_at_ms();
-    let deleted_at_ms = ends_at_ms.saturating_add(u64::from(limits.grace_seconds()) * 1000);
     fields
         .with("spending limit", spending_limit(limits))
         .with("at a limit", action)
@@ -77,7 +121,7 @@ pub fn with_limits(fields: Fields, limits: Option<&ChildLimits>) -> Fields {
             format!("after at most {}", span(idle_seconds)),
         )
         .with_if(ends_at_ms > 0, "ends", time(ends_at_ms))
-        .with_if(ends_at_ms > 0, "deletion", time(deleted_at_ms))
+        .with_if(ends_at_ms > 0, "deletion", time(deletion_ms(limits)))
 }
 
 /// Returns the child's team, or its one person's address, or else its name.
@@ -111,6 +155,27 @@ fn logged_in(child: &Child) -> String {
     }
 }
 
+/// Returns what a teacher should know about a child beside its state.
+pub fn remark(child: &Child) -> String {
+    if child.resetting {
+        "saving its disk for a reset".to_owned()
+    } else if !child.reset_problem.is_empty() {
+        format!("not reset, because {}", child.reset_problem)
+    } else if child.people.iter().any(|person| person.invitation_lapsed) {
+        "an invitation no longer works; upload the roster again".to_owned()
+    } else {
+        String::new()
+    }
+}
+
+/// Returns a dash for an assistant, who is not told the amount.
+fn spent(nanos: i64, currency: &str) -> Value {
+    match currency {
+        "" => "-".into(),
+        _ => Value::money(nanos).with_currency(currency),
+    }
+}
+
 fn servers(child: &Child) -> Value {
     match child.instances.as_slice() {
         [] => "none".into(),
@@ -134,7 +199,7 @@ impl View for Child {
             .with("SERVER", servers(self))
             .with(
                 Heading::right("SPENT"),
-                Value::money(self.spent_nanos).with_currency(&self.currency),
+                spent(self.spent_nanos, &self.currency),
             )
             .with(Heading::right("LIMIT"), or_dash(&spending_limit(&limits)))
             .with("STATE", state(self.state()))
@@ -143,6 +208,7 @@ impl View for Child {
                 time(limits.ends_at_ms()),
             )
             .with(Heading::new("PROJECT").wide_only(), &self.project_name)
+            .with(Heading::new("REMARK").if_used(), remark(self))
     }
 
     fn details(&self) -> Fields {
@@ -153,7 +219,14 @@ impl View for Child {
             .with("people", join_people(self, |person| &person.email))
             .with("state", state(self.state()))
             .with("instances", servers(self))
-            .with(
+            .with("remark", remark(self))
+            .with_if(
+                self.undo_until_ms > 0,
+                "previous disk",
+                format!("kept until {}", time(self.undo_until_ms)),
+            )
+            .with_if(
+                !self.currency.is_empty(),
                 "spent",
                 format!("{} {}", amount(self.spent_nanos), self.currency),
             );
@@ -175,7 +248,28 @@ impl View for ClassChange {
             .with("PROJECT", &self.project_name)
             .with("PEOPLE", self.emails.join(", "))
             .with("WHAT HAPPENS", &self.description)
+            .with(
+                Heading::new("KEPT UNTIL").if_used(),
+                Some(self.kept_until_ms)
+                    .filter(|ms| *ms > 0)
+                    .map(time)
+                    .unwrap_or_default(),
+            )
     }
+}
+
+/// Returns a sentence on what new limits do, if they bring the end of any of these children forward.
+pub fn earlier_end(children: &[Child], limits: &ChildLimits) -> Option<String> {
+    let new_ms = limits.ends_at_ms.filter(|ms| *ms > 0)?;
+    let ends = children
+        .iter()
+        .filter_map(|child| child.limits.as_ref()?.ends_at_ms);
+    let old_ms = ends.filter(|old_ms| *old_ms > new_ms).max()?;
+    Some(format!(
+        "This moves the end from {} forward to {}.",
+        time(old_ms),
+        time(new_ms)
+    ))
 }
 
 /// Returns the size and the highest cost of a planned class.
@@ -261,7 +355,7 @@ impl View for Class {
             .with(Heading::right("LOGGED IN"), self.joined)
             .with(
                 Heading::right("SPENT"),
-                Value::money(self.spent_nanos).with_currency(&self.currency),
+                spent(self.spent_nanos, &self.currency),
             )
             .with(
                 "ENDS",
@@ -307,7 +401,12 @@ pub fn spreadsheet(children: &[Child]) -> Vec<Vec<String>> {
             logged_in(child),
             servers(child).text,
             state(child.state()).text,
-            money(child.spent_nanos, 2),
+            // An assistant gets no currency, and no amounts.
+            if child.currency.is_empty() {
+                String::new()
+            } else {
+                money(child.spent_nanos, 2)
+            },
             limit_nanos.map(|nanos| money(nanos, 2)).unwrap_or_default(),
             child.currency.clone(),
             ends_at_ms.map(time).unwrap_or_default(),
@@ -342,25 +441,42 @@ mod test {
 
     #[test]
     fn an_end_is_a_future_date_time_or_duration() {
-        let now_ms = parse_effective("2027-01-03T12:00Z").expect("a time");
+        let now_ms = crate::price_book::parse_effective("2027-01-03T12:00Z").expect("a time");
         for (text, expected) in [
             ("2027-01-03", "2027-01-03 23:59:59Z"),
             ("2027-07-31 18:00", "2027-07-31 18:00:00Z"),
             ("2027-07-31T18:00+02:00", "2027-07-31 16:00:00Z"),
             (" 2 D", "2027-01-05 12:00:00Z"),
         ] {
-            assert_eq!(parse_end(text, now_ms).map(time).as_deref(), Ok(expected));
+            assert_eq!(
+                parse_future(text, now_ms, &TimeZone::UTC)
+                    .map(time)
+                    .as_deref(),
+                Ok(expected)
+            );
+        }
+        let new_york = TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").expect("a zone");
+        for (text, expected) in [
+            ("9:30", "2027-01-03 14:30:00Z"),
+            ("2027-07-31", "2027-08-01 03:59:59Z"),
+            ("2027-07-31 18:00:00Z", "2027-07-31 18:00:00Z"),
+        ] {
+            assert_eq!(
+                parse_future(text, now_ms, &new_york).map(time).as_deref(),
+                Ok(expected)
+            );
         }
         for (text, cause) in [
             ("", "give a date"),
             ("now", "in the future"),
             ("0s", "in the future"),
+            ("11:59", "in the future"),
             ("2027-01-02", "in the future"),
             ("01/02/2028", "give a date"),
             ("2027-02-30", "give a date"),
             ("999999999999d", "give a date"),
         ] {
-            let error = parse_end(text, now_ms).expect_err(text);
+            let error = parse_future(text, now_ms, &TimeZone::UTC).expect_err(text);
             assert!(error.contains(cause), "{error}");
         }
     }
@@ -372,6 +488,7 @@ mod test {
             name: "=1+1".into(),
             joined: false,
             invitation_url: "secret".into(),
+            invitation_lapsed: false,
         };
         let joined = Attendee {
             email: "c@d".into(),

@@ -181,6 +181,15 @@ fn a_folder_that_is_too_large_is_refused_before_any_data() {
     let refused = ask(&disk, contents("work"));
     assert_eq!(refused.end.result(), Outcome::TooLarge, "{:?}", refused.end);
     assert!(refused.contents.is_empty());
+    let partial = ask(
+        &disk,
+        ReaderRequest {
+            takes_what_fits: true,
+            ..contents("work")
+        },
+    );
+    assert_eq!(partial.end, refused.end);
+    assert_eq!(Vec::from_iter(partial.contents.keys()), ["small"]);
     assert_eq!(
         ask(&disk, contents("work/small")).contents["small"],
         b"text"

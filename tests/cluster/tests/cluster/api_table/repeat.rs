@@ -285,6 +285,10 @@ const CALLS: &[(&str, &str)] = &[
     ),
     ("InstanceService/SleepInstance", r#"{"instance": "once"}"#),
     ("InstanceService/WakeInstance", r#"{"instance": "once"}"#),
+    (
+        "InstanceService/SetTimetable",
+        r#"{"instance": "once", "timetable": {"lessons": "Mon-Sun 0-24", "time_zone": "UTC"}}"#,
+    ),
     ("InstanceService/RebootInstance", r#"{"instance": "once"}"#),
     (
         "ImageService/CreateImage",
@@ -523,13 +527,22 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 /// These have a `request_id` field, but no outcome is stored under it.
-const NOT_STORED: [&str; 7] = [
+const NOT_STORED: [&str; 16] = [
     "AccessKeyService/EndSession",
     "ChildService/ApplyClass",
     // It stores one only for a child with instances.
     "ChildService/ControlChild",
-    // It needs a class, which the suite `identity` has.
+    // These need a class, which the suite `identity` has.
     "ChildService/SetClassTemplate",
+    "ClassService/AddAssistant",
+    "ClassService/Collect",
+    "ClassService/DeleteCollection",
+    "ClassService/HandOut",
+    "ClassService/OpenClass",
+    "ClassService/RemoveAssistant",
+    "ClassService/SetClassHours",
+    "ClassService/SetExam",
+    "ClassService/WithdrawHandout",
     "InstanceService/PreviewLaunch",
     "InstanceService/PreviewResize",
     "LoginService/ChangeLoginSettings",

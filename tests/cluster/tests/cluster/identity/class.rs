@@ -1,6 +1,7 @@
 //! Classes and child projects, as a teacher and students use them with `cloudctl`.
 
 mod school;
+mod term;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -113,7 +114,8 @@ fn a_class_gets_the_template_of_its_next_exercise() -> Result<()> {
     assert!(ann.ok("image list")?.contains("exam"));
     assert_ne!(exam, teacher.child_field(ANN, "/instances/0/image_id")?);
     teacher.refused("image delete micro", FAILED, "is used by the class os")?;
-    teacher.ok("class template os --image exam --reset --yes")?;
+    // A simulated host makes no backups.
+    teacher.ok("class reset os --discard --yes")?;
     assert_eq!(exam, teacher.child_field(ANN, "/instances/0/image_id")?);
     teacher.await_output(SHOW, "running", 2)?;
     teacher.ok("image delete micro")?;
@@ -199,7 +201,7 @@ fn a_teacher_controls_the_teams_of_a_class_until_removed() -> Result<()> {
     bo.ok(&format!("delete {server}"))?;
     teacher.refused("class terminal os red", FAILED, "has no server")?;
     teacher.refused("class reset os", USAGE, "--yes")?;
-    teacher.ok("class reset os --yes")?;
+    teacher.ok("class reset os --discard --yes")?;
     teacher.await_output(SHOW, "running", 2)?;
 
     teacher.ok("class update os red --ends 5s")?;
@@ -311,7 +313,7 @@ fn a_full_or_suspended_child_is_left_alone_and_blocks_no_roster() -> Result<()> 
     updated.ok()?;
     teacher.await_output(&format!("{SHOW} {CY}"), "running", 1)?;
 
-    let reset = format!("class reset os {BO} --yes");
+    let reset = format!("class reset os {BO} --discard --yes");
     let refused = teacher.run(&reset)?;
     assert!(refused.out.contains("has suspended it"), "{refused:?}");
     operator.ok(&format!("customer resume {suspended}"))?;

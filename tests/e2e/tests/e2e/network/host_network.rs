@@ -1,11 +1,11 @@
 //! Nube beside a host's other network software: a resolver on loopback, a firewall that drops
 //! forwarded packets, and a reload that flushes all rules.
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::doctor;
+use nube_e2e::{doctor, resolver};
 use nube_harness::{Cloud, Internet, Size, eventually, isolated, shell};
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ fn guests_work_beside_other_network_software_and_never_reach_the_host() -> anyho
             nodes: 1,
         })?;
         cloud.import("micro-container")?;
-        resolver_on_loopback(&cloud)?;
+        resolver::on_loopback(&cloud)?;
         let server = internet.run(|| Ok(TcpListener::bind((Internet::ADDRESS, 0))?))?;
         let port = server.local_addr()?.port();
         std::thread::spawn(move || server.incoming().for_each(drop));
@@ -44,38 +44,6 @@ fn guests_work_beside_other_network_software_and_never_reach_the_host() -> anyho
         })?;
         cloud.verify_bill()
     })
-}
-
-/// Runs a loopback resolver like systemd-resolved, set up after the agent has started. It resolves
-/// every name to the mock internet.
-fn resolver_on_loopback(cloud: &Cloud) -> anyhow::Result<()> {
-    let socket = UdpSocket::bind("127.0.0.53:53")?;
-    std::thread::spawn(move || {
-        let mut query = [0; 512];
-        while let Ok((length, from)) = socket.recv_from(&mut query) {
-            if let Some(answer) = answer(&query[..length]) {
-                socket.send_to(&answer, from).expect("sent on loopback");
-            }
-        }
-    });
-    let file = cloud.scratch().join("resolv.conf");
-    std::fs::write(&file, "nameserver 127.0.0.53\n")?;
-    shell(&format!("mount --bind {} /etc/resolv.conf", file.display())).map(drop)
-}
-
-/// The DNS answer: one record for a question of type A, none for the others.
-fn answer(query: &[u8]) -> Option<Vec<u8>> {
-    const HEADER: usize = 12;
-    let name = query.get(HEADER..)?.iter().position(|byte| *byte == 0)?;
-    let question = query.get(HEADER..HEADER + name + 5)?;
-    let is_a = question.ends_with(&[0, 1, 0, 1]);
-    let counts = [0x81, 0x80, 0, 1, 0, u8::from(is_a), 0, 0, 0, 0];
-    let mut answer = [&query[..2], &counts, question].concat();
-    if is_a {
-        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
-        answer.extend(Internet::ADDRESS.octets());
-    }
-    Some(answer)
 }
 
 fn assert_no_instance(cloud: &Cloud) -> anyhow::Result<()> {

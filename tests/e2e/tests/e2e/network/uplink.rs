@@ -1,6 +1,7 @@
 //! Guests reached from the operator's networks. The test's namespace is the hosts' router.
 
 mod balancer;
+mod exam;
 mod lan;
 mod links;
 mod names;

@@ -16,6 +16,43 @@ fn await_server(world: &World, field: &str, wanted: &serde_json::Value) -> Resul
     })
 }
 
+/// Hands a file out, and collects it again.
+fn hold_a_lesson(world: &World, file: &str) -> Result<()> {
+    for line in [
+        "assistant linux tom@example.com",
+        "hours linux Mon 10-12 --zone UTC",
+        "open linux --until 1h",
+        &format!("hand-out linux {file}"),
+        "exam linux --until 1h",
+        "exam linux --end",
+        "assistant linux tom@example.com --remove",
+    ] {
+        world.ok(&format!("class {line}"))?;
+    }
+    until("the file has arrived", || {
+        let status = world.json("class status linux")?;
+        ensure!(status["handouts"][0]["delivered"] == 1, "{status}");
+        Ok(())
+    })?;
+    let archive = format!("{file}.zip");
+    world.ok(&format!(
+        "class collect linux roster.csv --name work --to {archive}"
+    ))?;
+    let files = nube_e2e::class::texts(std::fs::read(&archive)?)?;
+    std::fs::remove_file(archive)?;
+    ensure!(
+        files.contains_key("ada@example.com/roster.csv"),
+        "{files:?}"
+    );
+    world.ok("class withdraw linux roster.csv")?;
+    world.ok("class delete-collection linux work --yes")?;
+    world
+        .ok(&format!(
+            "--project {STUDENT} timetable set server Mon-Sun 0-24 --zone UTC"
+        ))
+        .map(drop)
+}
+
 pub fn teach(world: &mut World) -> Result<()> {
     let roster = world.file("roster.csv");
     std::fs::write(&roster, "ada@example.com")?;
@@ -30,6 +67,7 @@ pub fn teach(world: &mut World) -> Result<()> {
     world.ok("class template linux --image micro-container")?;
     world.ok("class reset linux --yes")?;
     await_server(world, "/state", &"INSTANCE_STATE_RUNNING".into())?;
+    hold_a_lesson(world, &roster)?;
     for (limit, is_asleep) in [("0.000001", true), ("5", false)] {
         world.ok(&format!("class update linux --limit {limit}"))?;
         await_server(world, "/sleep/asleep", &is_asleep.into())?;

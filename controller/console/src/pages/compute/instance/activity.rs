@@ -204,7 +204,7 @@ pub async fn terminal(visit: Visit) -> Result<Page> {
             "/terminal/socket?mode=console",
         ),
     };
-    let part = if !visit.has(Role::Member) {
+    let part = if !visit.has(Role::MemberOrAssistant) {
         let text = "A terminal needs the member role in this project. You can read the log.";
         let log = Button::new("Show the log", path(&instance, "/log"));
         Part::empty("Not permitted", text, Some(log))

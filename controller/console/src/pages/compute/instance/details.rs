@@ -119,6 +119,7 @@ fn settings(visit: &Visit, instance: &Instance) -> Card {
         .button(offer("Edit", "/edit"))
         .button(label::button(visit, "instance", &instance.id))
         .button(offer("Sleep settings", "/sleep-policy"))
+        .button(offer("Timetable", "/timetable"))
         .button(offer("Resize", "/resize"))
         .button(offer("Clone", "/clone"))
         .button(offer("Make a template", "/template"))

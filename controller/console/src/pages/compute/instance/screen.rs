@@ -36,7 +36,7 @@ pub fn routes() -> Vec<Route> {
 /// Returns the reason why the caller cannot see the screen, if there is one.
 fn obstacle(visit: &Visit, instance: &Instance) -> Option<Part> {
     let lacks_screen = instance.hardware.unwrap_or_default().version < VERSION_DEVICES;
-    let text = if !visit.has(Role::Member) {
+    let text = if !visit.has(Role::MemberOrAssistant) {
         "The screen needs the member role in this project."
     } else if lacks_screen && instance.rescue_image_id.is_empty() {
         "Only VMs with hardware version 2 have one. Stop an older VM, and update its version."

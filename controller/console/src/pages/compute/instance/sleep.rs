@@ -4,13 +4,14 @@ use nube_client::error::Result;
 use nube_present::sleep::{parse_after, parse_hours, span};
 use nube_proto::rpc;
 use nube_proto::v1::{
-    ChangeInstanceRequest, SleepInstanceRequest, SleepPolicy, UpdateInstanceRequest,
+    ChangeInstanceRequest, SetTimetableRequest, SleepInstanceRequest, SleepPolicy,
+    UpdateInstanceRequest,
 };
 use nube_types::sleep::CPU_PERCENT_DEFAULT;
 
 use super::{command, done, form, get, path, titled_form};
 use crate::action::Done;
-use crate::pages::compute::launch;
+use crate::pages::compute::{launch, timetable};
 use crate::route::Route;
 use crate::view::{Field, Form};
 use crate::visit::Visit;
@@ -20,6 +21,7 @@ pub fn routes() -> Vec<Route> {
         Route::action("/instances/{id}/sleep", sleep_form, sleep),
         Route::action("/instances/{id}/wake", wake_form, wake),
         Route::action("/instances/{id}/sleep-policy", policy_form, set_policy),
+        Route::action("/instances/{id}/timetable", timetable_form, set_timetable),
     ]
 }
 
@@ -120,4 +122,32 @@ async fn set_policy(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     super::change::update(&visit, request, "Saved").await
+}
+
+async fn timetable_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let form = titled_form(
+        &instance,
+        "Timetable of",
+        "Save",
+        command("timetable set", &instance),
+    )
+    .summary(
+        "It starts ahead of these times, and sleeps after them. In between, a connection wakes it.",
+    );
+    Ok(timetable::with_fields(
+        form,
+        &visit,
+        instance.timetable.as_ref(),
+    ))
+}
+
+async fn set_timetable(visit: Visit) -> Result<Done> {
+    let request = SetTimetableRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        timetable: timetable::read(&visit)?,
+    };
+    let instance = visit.client.call("set timetable", request).await?;
+    Ok(done(&instance, "Saved the timetable of"))
 }

@@ -99,12 +99,16 @@ async fn show(visit: Visit) -> Result<Page> {
     let open = Button::new("Open the project", base_of(&child.project_name));
     let page = Page {
         parent: Some(link_to_table(&child.class_name)),
-        buttons: selection::buttons(&child.class_name, &[("id", &id)]),
+        buttons: selection::buttons(&visit, &child.class_name, &[("id", &id)]),
         ..Page::new(present::title(child))
+    };
+    let project = Card {
+        buttons: Vec::from_iter(visit.has(Role::Admin).then_some(open)),
+        ..Card::new("Project")
     };
     Ok(page
         .card(access.with(servers))
-        .card(Card::new("Project").button(open).with(child.details()))
+        .card(project.with(child.details()))
         .command(Command::new("project show").argument(&child.project_name))
         .every(REFRESH_SECONDS))
 }

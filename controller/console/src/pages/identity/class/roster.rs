@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use nube_client::class as calls;
 use nube_client::error::{Error, Result};
 use nube_present::resource::identity::child::plan_totals;
+use nube_present::resource::identity::class::parse_rename;
 use nube_present::text::{capitalized, plural};
 use nube_proto::v1::{Child, ClassChange, ClassChangeKind, ClassPlan, ClassSpec, PlanClassRequest};
 
@@ -44,7 +45,7 @@ async fn update_form(visit: Visit) -> Result<Form> {
         .argument(&class)
         .option("--roster", "FILE");
     let mut form = Form::new(format!("Update the roster of {class}"), "Update the class", command)
-        .summary("Give the whole roster: people who are missing are removed. The template and the limits apply only to new people.")
+        .summary("Give the whole roster: people who are missing are removed, and can be brought back during the grace time. The template and the limits apply only to new people.")
         .parent(&class, path(&class, ""));
     let model = typical_student(&students(&visit).await?);
     for field in fields(&visit).await? {
@@ -56,6 +57,10 @@ async fn update_form(visit: Visit) -> Result<Form> {
             _ => settings::copy_from(&model, field),
         });
     }
+    let renames = Field::new(Control::Area, "renames", "Changed addresses or team names")
+        .example("ann@old.edu=ann@new.edu")
+        .help("One on each line. They keep their project and their work.");
+    form = form.field(renames.flag("--rename").advanced());
     Ok(with_plan(&visit, form).await)
 }
 
@@ -130,6 +135,18 @@ fn roster(visit: &Visit) -> Result<Vec<u8>> {
     }
 }
 
+fn renames(visit: &Visit) -> Result<BTreeMap<String, String>> {
+    let parse = |text: &str| {
+        text.lines()
+            .filter(|line| !line.trim().is_empty())
+            .map(parse_rename)
+            .collect()
+    };
+    Ok(visit
+        .parse::<_, &str>("renames", parse)?
+        .unwrap_or_default())
+}
+
 async fn plan(visit: &Visit) -> Result<(ClassSpec, ClassPlan)> {
     let spec = ClassSpec {
         name: class_name(visit),
@@ -142,6 +159,7 @@ async fn plan(visit: &Visit) -> Result<(ClassSpec, ClassPlan)> {
         email_column: visit.get("email_column"),
         team_column: visit.get("team_column"),
         domain: visit.get("domain"),
+        renames: renames(visit)?,
     };
     let request = PlanClassRequest {
         spec: Some(spec.clone()),
@@ -163,16 +181,26 @@ fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
     let servers = plural(plan.children as usize, "server");
     let mut boxes = vec![
         Choice::new(inputs.finalize(), format!("Spend at most {highest}"))
-            .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted.")),
+            .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted, also those that a reset keeps.")),
     ];
     let deletions = calls::deletions(plan);
     if !deletions.is_empty() {
         let names = deletions.join(", ");
+        let is_at_once = |change: &ClassChange| {
+            change.kind() == ClassChangeKind::Delete && change.kept_until_ms == 0
+        };
+        let when = if plan.changes.iter().any(is_at_once) {
+            ""
+        } else {
+            " after the grace time"
+        };
         let label = format!(
-            "Delete {} with all data",
+            "Delete {} with all data{when}",
             plural(deletions.len(), "project")
         );
-        boxes.push(Choice::new(blake3::hash(names.as_bytes()), label).detail(names));
+        boxes.push(
+            Choice::new(blake3::hash(format!("{names}{when}").as_bytes()), label).detail(names),
+        );
     }
     boxes
 }

@@ -2,7 +2,7 @@
 
 use nube_client::class as calls;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::resource::identity::child::title;
+use nube_present::resource::identity::child::{earlier_end, parse_past, title};
 use nube_present::text::plural;
 use nube_present::view::View;
 use nube_proto::v1::{Child, ChildAction, ControlChildRequest, UpdateChildRequest};
@@ -15,7 +15,7 @@ use crate::values::{segment, with_query};
 use crate::view::{
     Button, Card, Choice, Command, Control, Field, Form, Page, Part, Problem, Table, Tone, Value,
 };
-use crate::visit::Visit;
+use crate::visit::{Role, Visit};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
@@ -28,8 +28,11 @@ impl Change {
     /// Returns what the change destroys, if anything.
     fn loss(self) -> Option<&'static str> {
         match self {
-            Self::Control(ChildAction::Reset) => Some(
-                "Each server gets a new disk from the template. Its files are lost, even if it is protected.",
+            Self::Control(ChildAction::ResetKeepingDisk) => Some(
+                "Each server gets a new disk from the template, even if it is protected. Its present disk is kept for 7 days.",
+            ),
+            Self::Control(ChildAction::UndoReset) => Some(
+                "Each server gets back the disk from before its last reset. Its present disk is kept for 7 days.",
             ),
             Self::Delete => Some(
                 "Each project is deleted with all servers and data, even protected ones. This cannot be undone.",
@@ -76,7 +79,13 @@ const CLASS_ACTIONS: &[Action] = &[
         path: "/classes/{class}/reset",
         label: "Reset",
         command: "class reset",
-        change: Change::Control(ChildAction::Reset),
+        change: Change::Control(ChildAction::ResetKeepingDisk),
+    },
+    Action {
+        path: "/classes/{class}/undo-reset",
+        label: "Undo the reset",
+        command: "class reset --undo",
+        change: Change::Control(ChildAction::UndoReset),
     },
     Action {
         path: "/classes/{class}/delete",
@@ -108,7 +117,7 @@ pub fn routes() -> impl Iterator<Item = Route> {
 }
 
 /// Returns a button for each action. The query selects children by `id`, or the class with `all`.
-pub fn buttons(class: &str, query: &[(&str, &str)]) -> Vec<Button> {
+pub fn buttons(visit: &Visit, class: &str, query: &[(&str, &str)]) -> Vec<Button> {
     let actions = if class.is_empty() {
         CHILD_ACTIONS
     } else {
@@ -124,7 +133,9 @@ pub fn buttons(class: &str, query: &[(&str, &str)]) -> Vec<Button> {
             button
         }
     };
-    actions.iter().map(button).collect()
+    let is_allowed =
+        |action: &&Action| visit.has(Role::Admin) || matches!(action.change, Change::Control(_));
+    actions.iter().filter(is_allowed).map(button).collect()
 }
 
 struct Selection {
@@ -135,11 +146,14 @@ struct Selection {
 }
 
 impl Selection {
-    async fn read(visit: &Visit) -> Result<Self> {
+    async fn read(visit: &Visit, action: Action) -> Result<Self> {
         let class = visit.parameter("class");
         let is_whole_class = visit.is_checked("all") && !class.is_empty();
         let ids = visit.all("id");
         let mut children = calls::children(&visit.client, &class).await?;
+        if action.change == Change::Delete && !class.is_empty() {
+            children.extend(calls::get_or_empty(&visit.client, &class).await?.removed);
+        }
         children.retain(|child| is_whole_class || ids.contains(&child.project_id));
         if children.len() < ids.len() {
             visit
@@ -190,7 +204,7 @@ impl Selection {
 }
 
 async fn form(visit: Visit, action: Action) -> Result<Form> {
-    let selection = Selection::read(&visit).await?;
+    let selection = Selection::read(&visit, action).await?;
     let back = link_to_table(&selection.class);
     let mut form = Form::new(
         selection.title(action),
@@ -210,6 +224,17 @@ async fn form(visit: Visit, action: Action) -> Result<Form> {
     if let Some(loss) = action.change.loss() {
         form = form.warning(loss).danger();
     }
+    if action.change == Change::Control(ChildAction::ResetKeepingDisk) && visit.has(Role::Admin) {
+        let discard =
+            Field::checkbox("discard", "Keep nothing").help("The files are then lost at once.");
+        form = form.field(discard.flag("--discard").advanced());
+    }
+    if action.change == Change::Control(ChildAction::UndoReset) {
+        let since = Field::text("since_ms", "Undo every reset since").help(
+            "A time such as `9:30`, or a duration such as `3h`. Empty undoes only the last one.",
+        );
+        form = form.field(since.flag("--since"));
+    }
     if selection.needs_typed_name(action) {
         let label = format!("Type {} to confirm", selection.class);
         form = form.field(Field::text("confirmed", label).required());
@@ -218,6 +243,12 @@ async fn form(visit: Visit, action: Action) -> Result<Form> {
         let fields = settings::fields(&visit, Purpose::Change).await?;
         form = fields.into_iter().fold(form, Form::field)
             .summary("An empty field keeps its value. Servers that sleep at a limit continue once you raise it.");
+        if let Some(effect) = settings::limits(&visit)
+            .ok()
+            .and_then(|limits| earlier_end(&selection.children, &limits))
+        {
+            form = form.field(Field::checkbox("earlier", "End earlier").help(effect));
+        }
         if let [child] = selection.children.as_slice() {
             form = form.preview(child.details());
         }
@@ -233,10 +264,18 @@ async fn apply(
 ) -> Result<()> {
     match change {
         Change::Control(action) => {
+            let action = match action {
+                ChildAction::ResetKeepingDisk if visit.is_checked("discard") => ChildAction::Reset,
+                action => action,
+            };
+            let since_ms = visit.parse("since_ms", |text| {
+                parse_past(text, crate::visit::now_ms(), &visit.zone)
+            })?;
             let request = ControlChildRequest {
                 request_id: visit.request_id_of(&child.project_id),
                 child: child.project_id.clone(),
                 action: action.into(),
+                since_ms: since_ms.unwrap_or(0),
             };
             visit.client.call("change servers", request).await.map(drop)
         }
@@ -255,7 +294,7 @@ async fn apply(
 }
 
 async fn submit(visit: Visit, action: Action) -> Result<Done> {
-    let selection = Selection::read(&visit).await?;
+    let selection = Selection::read(&visit, action).await?;
     if selection.children.is_empty() {
         return Err(Error::invalid("id", "Nothing is selected."));
     }
@@ -271,6 +310,16 @@ async fn submit(visit: Visit, action: Action) -> Result<Done> {
         limits: Some(settings::limits(&visit)?),
         ..Default::default()
     };
+    let earlier = update
+        .limits
+        .as_ref()
+        .and_then(|limits| earlier_end(&selection.children, limits));
+    if earlier.is_some() && !visit.is_checked("earlier") {
+        return Err(Error::invalid(
+            "earlier",
+            "Nothing was changed yet. Check this box to end earlier.",
+        ));
+    }
     let mut results = Vec::new();
     for child in &selection.children {
         match apply(&visit, action.change, &update, child).await {

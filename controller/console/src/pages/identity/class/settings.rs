@@ -4,14 +4,14 @@ use nube_client::error::Result;
 use nube_present::budget::{doubt_about_amount, parse_positive_amount};
 use nube_present::expiry::parse_span;
 use nube_present::quota::{parse_count, parse_size};
-use nube_present::resource::identity::child::parse_end;
+use nube_present::resource::identity::child::parse_future;
 use nube_present::sleep::{parse_after, span};
 use nube_present::text::{money, time};
 use nube_proto::v1::{Child, ChildLimits, ChildQuota};
 
 use crate::pages::billing::budget;
 use crate::view::{Choice, Field};
-use crate::visit::Visit;
+use crate::visit::{Visit, now_ms};
 
 /// The name, label and flag of each part of the quota.
 const QUOTA_FIELDS: [(&str, &str, &str); 10] = [
@@ -42,7 +42,7 @@ pub async fn fields(visit: &Visit, purpose: Purpose) -> Result<Vec<Field>> {
         .help("For each project, without VAT. It covers the whole time, unless you choose a month.")
         .flag("--limit");
     let mut end = Field::text("ends_at_ms", "End")
-        .help("Servers stop then, and are deleted after the grace time, which is 14 days at first. Give a UTC date such as `2030-07-31`, or a time from now such as `90d`.")
+        .help("Servers stop then, and are deleted after the grace time, which is 14 days at first. Give a date such as `2030-07-31`, or a time from now such as `90d`.")
         .flag("--ends");
     match purpose {
         Purpose::Class => {
@@ -129,7 +129,6 @@ pub fn copy_from(child: &Child, field: Field) -> Field {
 
 /// Parses the limits of the submitted form. An empty field stays unset.
 pub fn limits(visit: &Visit) -> Result<ChildLimits> {
-    let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
     let given = |name| Some(visit.get(name)).filter(|text| !text.is_empty());
     if let Some(doubt) = doubt_about_amount(&visit.get("spending_nanos")) {
         visit.warnings.add(doubt);
@@ -147,7 +146,7 @@ pub fn limits(visit: &Visit) -> Result<ChildLimits> {
         idle_sleep_seconds: visit.parse("idle_sleep_seconds", parse_after)?,
         ends_at_ms: visit.parse("ends_at_ms", |text| match text {
             "never" => Ok(0),
-            _ => parse_end(text, now_ms),
+            _ => parse_future(text, now_ms(), &visit.zone),
         })?,
         grace_seconds: visit.parse("grace_seconds", |text| {
             let seconds = parse_span(text).and_then(|seconds| u32::try_from(seconds).ok());

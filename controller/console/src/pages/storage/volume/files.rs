@@ -101,7 +101,12 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 async fn download(visit: Visit) -> Result<Response> {
-    let mut download = Download::start(&visit.client.without_deadline(), request(&visit)?).await?;
+    Ok(attachment(
+        Download::start(&visit.client.without_deadline(), request(&visit)?).await?,
+    ))
+}
+
+pub fn attachment(mut download: Download) -> Response {
     let name = download.name.clone();
     // An error cuts the connection, so the browser reports that the download has failed.
     let parts = async_stream::stream! {
@@ -113,9 +118,5 @@ async fn download(visit: Visit) -> Result<Response> {
             }
         }
     };
-    Ok(saved_as(
-        &name,
-        "application/octet-stream",
-        Body::from_stream(parts),
-    ))
+    saved_as(&name, "application/octet-stream", Body::from_stream(parts))
 }

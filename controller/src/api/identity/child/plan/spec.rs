@@ -1,5 +1,7 @@
 //! Validates what a teacher asks for, and turns the roster into seats.
 
+use std::collections::BTreeMap;
+
 use nube_proto::v1;
 use nube_state::cluster::version;
 use nube_state::identity::child::limits::Limits;
@@ -20,6 +22,9 @@ use crate::context::Context;
 use crate::wire::roster::{self, Row};
 use crate::wire::{field, status};
 
+/// A roster has at most this many people.
+const RENAMES_MAX: usize = 1_000;
+
 pub struct Spec {
     pub parent: ProjectId,
     pub class: Name,
@@ -31,6 +36,8 @@ pub struct Spec {
     pub offer: Option<Command>,
     /// Whether people get invitations. Without them, single sign-on admits people by their address.
     pub invites: bool,
+    /// Earlier addresses or team names, each with its new one.
+    pub renames: BTreeMap<String, String>,
     quota: Option<v1::ChildQuota>,
 }
 
@@ -44,6 +51,7 @@ impl Spec {
         let parent = caller.project;
         let class = field::host_name("name", &request.name)?;
         parent::check_room(state, parent, 0).map_err(|refusal| status::from_refusal(&refusal))?;
+        field::at_most("renames", request.renames.len(), RENAMES_MAX)?;
         let as_launch = v1::LaunchInstancesRequest {
             image: request.image,
             instance_type: request.instance_type,
@@ -80,6 +88,7 @@ impl Spec {
             offer: offer(state, parent, image)?,
             invites: request.invite || site::current(state).provider.is_none(),
             quota: request.quota,
+            renames: request.renames,
         })
     }
 

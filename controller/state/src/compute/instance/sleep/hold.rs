@@ -1,13 +1,15 @@
-//! Holds instances asleep while a hard limit is in force. A held instance is not metered, whatever
-//! its host reports, so one that does not fall asleep is stopped.
+//! Holds instances asleep at a hard limit, outside their class's hours, and while their class
+//! collects. A held instance is not metered, whatever its host reports, so one that does not fall
+//! asleep is stopped, or released if only a collection holds it.
 
 use nube_billing::EndReason;
-use nube_types::{InstanceId, TimestampMs};
+use nube_types::{InstanceId, ProjectId, TimestampMs};
 
-use super::Request;
+use super::{Request, Sleep};
 use crate::billing::usage;
 use crate::cluster::operation::moves;
 use crate::compute::instance::{self, Instance, power};
+use crate::identity::class::collection;
 use crate::{Command, Outcome, Refusal, State};
 
 /// A held instance that is still awake after this time is stopped. A host may have to save a whole
@@ -23,7 +25,7 @@ enum Step {
 }
 
 impl Instance {
-    /// Returns whether a hard limit holds it. Its host may not have put it to sleep yet.
+    /// Returns whether it is held. Its host may not have put it to sleep yet.
     pub fn is_held_asleep(&self) -> bool {
         self.sleep
             .as_ref()
@@ -58,14 +60,36 @@ pub(crate) fn begin(state: &mut State, mut instance: Instance) {
     instance::store(state, instance);
 }
 
+/// Makes the project's held instances sleep on after their release, until something wakes them.
+pub(crate) fn stay_asleep_afterwards(state: &mut State, project: ProjectId) {
+    let held = state
+        .instances_of(project, None)
+        .filter(|instance| instance.is_held_asleep());
+    for mut instance in Vec::from_iter(held.cloned()) {
+        let after_hold = &mut instance.sleep.get_or_insert_default().after_hold;
+        if *after_hold == Some(Request::Wake) {
+            *after_hold = Some(Request::Sleep);
+        }
+        instance::store(state, instance);
+    }
+}
+
 fn due_step(state: &State, instance: &Instance) -> Option<Step> {
     let sleep = instance
         .sleep
         .as_ref()
         .filter(|_| instance.is_held_asleep())?;
-    if !super::is_limited(state, instance) {
-        return Some(Step::Release);
+    if super::is_limited(state, instance) {
+        return enforcing_step(state, instance, sleep);
     }
+    match collection::awaits(state, instance).then(|| enforcing_step(state, instance, sleep)) {
+        None | Some(Some(Step::Stop)) => Some(Step::Release),
+        Some(step) => step,
+    }
+}
+
+/// Returns the step that keeps a held instance from running.
+fn enforcing_step(state: &State, instance: &Instance, sleep: &Sleep) -> Option<Step> {
     if !instance.is_up() {
         return Some(Step::Stop);
     }

@@ -11,13 +11,20 @@ use super::{BackupJob, StartBackup, disk, unused};
 use crate::billing::{budget, usage};
 use crate::cluster::operation::Subject;
 use crate::cluster::operation::{self, Operation, Work};
-use crate::compute::instance::admission::{self, Action};
+use crate::cluster::version;
+use crate::compute::instance::admission::{self, Action, Condition};
+use crate::identity::class::Purpose;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
 use crate::storage::backup::Origin;
 use crate::storage::backup::setup::{self, Setup};
 use crate::storage::{backup, released, volume};
+
+enum Initiator {
+    Project { is_scheduled: bool },
+    Class(Purpose),
+}
 
 /// Returns a name with the date and time, such as `db-2026-12-26-031500`.
 fn dated(name: &Name, at: TimestampMs) -> Result<Name, Refusal> {
@@ -78,7 +85,14 @@ pub(in crate::storage::backup) fn start_as(
     let setup =
         instance.map(|instance| Box::new(Setup::from_instance(state, instance, id, &volumes)));
     let parts = Vec::from_iter(setup.iter().flat_map(|setup| setup.parts()));
-    let mut planned = vec![plan(state, command, is_scheduled, setup, None, &[])?];
+    let mut planned = vec![plan(
+        state,
+        command,
+        Initiator::Project { is_scheduled },
+        setup,
+        None,
+        &[],
+    )?];
     for (volume, backup) in volumes.iter().zip(parts) {
         let part = StartBackup {
             operation: OperationId(backup.0),
@@ -86,7 +100,14 @@ pub(in crate::storage::backup) fn start_as(
             name: None,
             ..*command
         };
-        planned.push(plan(state, &part, is_scheduled, None, Some(id), &planned)?);
+        planned.push(plan(
+            state,
+            &part,
+            Initiator::Project { is_scheduled },
+            None,
+            Some(id),
+            &planned,
+        )?);
     }
     if let Some(instance) = instance.filter(|_| planned.len() > 1) {
         let node = state.nodes.get(&instance.node);
@@ -113,10 +134,41 @@ pub(in crate::storage::backup) fn start_as(
     Ok(Outcome::Made(id.0))
 }
 
+/// Starts a backup of one disk that neither the project's limits nor its people can prevent.
+pub(crate) fn start_for_class(
+    state: &mut State,
+    command: &StartBackup,
+    purpose: Purpose,
+) -> Result<(), Refusal> {
+    let instance = setup::instance_of(state, command.origin);
+    let setup = instance.map(|instance| {
+        Box::new(Setup::from_instance(
+            state,
+            instance,
+            command.operation,
+            &[],
+        ))
+    });
+    let mut operation = plan(state, command, Initiator::Class(purpose), setup, None, &[])?;
+    operation.by_operator = true;
+    operation::store(state, operation);
+    Ok(())
+}
+
 /// Refuses a disk that has no data of its own to copy now.
-fn check_readable(state: &State, origin: Origin, disk: &super::Disk<'_>) -> Result<(), Refusal> {
+fn check_readable(
+    state: &State,
+    origin: Origin,
+    disk: &super::Disk<'_>,
+    ignored: &[Condition],
+) -> Result<(), Refusal> {
     if let Origin::Instance(instance) = origin {
-        admission::check(state, resource::get(state, &instance)?, Action::BackUp)?;
+        admission::check_ignoring(
+            state,
+            resource::get(state, &instance)?,
+            Action::BackUp,
+            ignored,
+        )?;
     }
     let refuse = |why: String| Err(Refusal::conflict(origin.kind(), disk.name, why));
     if crate::storage::restore::is_pending(state, origin) {
@@ -138,11 +190,22 @@ fn check_readable(state: &State, origin: Origin, disk: &super::Disk<'_>) -> Resu
     Ok(())
 }
 
+/// Refuses a disk's first backup at once if the quota has no room at all, as in a class by default.
+fn check_quota_left(state: &State, project: ProjectId, origin: Origin) -> Result<(), Refusal> {
+    let is_first = backup::of_origin(state, project, origin)
+        .iter()
+        .all(|backup| backup.is_of_class);
+    match is_first && version::current(state) >= version::V4 {
+        true => crate::identity::project::check_disk(state, project, Mib(1)),
+        false => Ok(()),
+    }
+}
+
 /// Returns the operation for one disk. `planned` are those for the instance's earlier disks.
 fn plan(
     state: &State,
     command: &StartBackup,
-    is_scheduled: bool,
+    initiator: Initiator,
     setup: Option<Box<Setup>>,
     part_of: Option<OperationId>,
     planned: &[Operation],
@@ -151,7 +214,11 @@ fn plan(
     let origin = command.origin;
     let id = command.operation;
     let disk = disk(state, project, origin)?;
-    check_readable(state, origin, &disk)?;
+    let (is_scheduled, purpose, ignored) = match initiator {
+        Initiator::Project { is_scheduled } => (is_scheduled, None, &[][..]),
+        Initiator::Class(purpose) => (false, Some(purpose), &[Condition::HeldAtLimit][..]),
+    };
+    check_readable(state, origin, &disk, ignored)?;
     let refuse = |why: String| Err(Refusal::conflict(origin.kind(), disk.name, why));
     let project_operations =
         || operation::running(state).filter(|operation| operation.project == project);
@@ -163,7 +230,10 @@ fn plan(
             other.id
         ));
     }
-    budget::admit(state, project)?;
+    if purpose.is_none() {
+        budget::admit(state, project)?;
+        check_quota_left(state, project, origin)?;
+    }
     released::check(state, project, released::Files::Backups)?;
     operation::check_new(state, project, id)?;
     if usage::newest(state, BackupId(id.0).into()).is_some() {
@@ -191,6 +261,7 @@ fn plan(
         setup,
         part_of,
         reads_all: command.reads_all,
+        purpose,
     });
     let subject = (project, Subject::Disk(origin), disk.name);
     Ok(Operation::new(state, id, subject, work))

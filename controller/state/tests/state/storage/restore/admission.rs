@@ -6,16 +6,16 @@ use nube_state::command::{MoveInstance, PowerAction};
 use nube_state::compute::hardware;
 use nube_state::compute::instance::admission::{Action, Condition, Rule, rule};
 use nube_state::compute::instance::media::{Change, ChangeMedia};
-use nube_state::compute::instance::sleep::{ReportSleep, Request};
+use nube_state::compute::instance::sleep::Request;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::image::DiskFormat;
 use nube_state::storage::volume::Backend;
 use nube_state::{Command, HostFailurePolicy, Outcome, Refusal, codec};
-use nube_types::sleep::Entry;
 use nube_types::{ImageId, Nanos, OperationId, VolumeId};
 
 use super::cloud::{Cloud, new_volume};
 use super::{DATA, HOME, MINUTE_MS, OWN_DISK, SPARE, THIRD, VM, loss};
+use crate::class;
 use crate::fixture::{self, PROJECT, settings};
 
 const DISC: ImageId = ImageId(70);
@@ -31,9 +31,9 @@ fn media(change: Change) -> Command {
     })
 }
 
-/// [`VM`] runs with a volume and a disc, and has a backup.
+/// [`VM`] runs with a volume and a disc, and has a backup. It is a student's server.
 fn server() -> Cloud {
-    let mut cloud = Cloud::new();
+    let mut cloud = Cloud::in_class();
     cloud.done(fixture::raise_version(4));
     let mut disc = fixture::image(DISC, "installer");
     disc.disk_format = DiskFormat::Cd;
@@ -53,24 +53,6 @@ fn server() -> Cloud {
     cloud.back_up(OWN_DISK);
     cloud.settle();
     cloud
-}
-
-/// The host reports that it has put the instance to sleep.
-fn fall_asleep(cloud: &mut Cloud) {
-    let instance = cloud.instance(VM);
-    let sleep = instance.sleep.as_ref().expect("it was asked");
-    let entry = Entry {
-        sequence: 1,
-        at_ms: cloud.cluster.now_ms,
-        is_asleep: true,
-        request: sleep.pending.expect("a request"),
-        ..Entry::default()
-    };
-    cloud.done(Command::ReportSleep(ReportSleep {
-        node: HOME,
-        sent_at_ms: cloud.cluster.now_ms,
-        entries: [(VM, (instance.epoch, entry))].into(),
-    }));
 }
 
 fn bring_about(cloud: &mut Cloud, condition: Condition) {
@@ -107,15 +89,18 @@ fn bring_about(cloud: &mut Cloud, condition: Condition) {
                 Nanos(1),
                 &[(100, budget::Action::Stop)],
             ));
-            cloud.pass(MINUTE_MS);
-            while let Some(command) = budget::plan(cloud.state()).into_iter().next() {
-                cloud.done(command);
-            }
-            fall_asleep(cloud);
+            cloud.lead(MINUTE_MS);
+            cloud.report_sleep(true);
+        }
+        Condition::OutsideHours => cloud.done(class::set_hours(false, 60 * MINUTE_MS)),
+        Condition::Collecting => {
+            // Between two attempts, no backup runs.
+            cloud.done(class::collect(1, 0));
+            cloud.fail_backup();
         }
         Condition::Asleep => {
             play(cloud, Action::Sleep);
-            fall_asleep(cloud);
+            cloud.report_sleep(true);
         }
     }
 }

@@ -89,8 +89,17 @@ pub fn new_launch(id: InstanceId, node: NodeId, policy: HostFailurePolicy) -> La
 /// Entries and their checks.
 impl Cloud {
     pub fn new() -> Self {
+        Self::founded_by(vec![fixture::init()])
+    }
+
+    /// [`PROJECT`] is a student's project.
+    pub fn in_class() -> Self {
+        Self::founded_by(fixture::class::founding())
+    }
+
+    fn founded_by(founding: Vec<Command>) -> Self {
         let mut cloud = Self {
-            cluster: TestCluster::with_nodes(&[OLD_HOST]),
+            cluster: TestCluster::founded_by(founding, &[OLD_HOST]),
             log: Vec::new(),
             archives: Vec::new(),
             last_id: 900,

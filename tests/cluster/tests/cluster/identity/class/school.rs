@@ -72,7 +72,7 @@ impl<'a> User<'a> {
         )
     }
 
-    fn accept(cloud: &'a Cloud, name: &str, link: &str) -> Result<Self> {
+    pub fn accept(cloud: &'a Cloud, name: &str, link: &str) -> Result<Self> {
         let (_, token) = link.split_once("token=").context("a token")?;
         let request = AcceptLinkRequest {
             token: token.into(),

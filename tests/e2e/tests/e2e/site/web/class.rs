@@ -1,5 +1,6 @@
 //! A teacher without a cluster role takes a class of thirty from its roster to its end, in Chromium.
 
+mod exam;
 mod forms;
 mod term;
 
@@ -146,7 +147,7 @@ impl School {
     }
 
     /// Fills in the form of a new class, up to its plan.
-    fn plan_class(&self, roster: &[u8]) -> Result<()> {
+    fn plan_class(&self, template: &str, roster: &[u8]) -> Result<()> {
         let browser = self.browser();
         let file = self.cloud.scratch().join("roster.txt");
         fs::write(&file, roster)?;
@@ -154,7 +155,7 @@ impl School {
         self.follow("/classes")?;
         self.follow("/new-class")?;
         browser.fill("name", "linux")?;
-        browser.choose("image", "micro-container")?;
+        browser.choose("image", template)?;
         browser.fill("spending_nanos", "5")?;
         browser.fill("ends_at_ms", "90d")?;
         browser.choose_file("[data-attachment]", &file)?;
@@ -173,7 +174,7 @@ impl School {
     }
 
     fn teacher_creates_the_class(&mut self) -> Result<()> {
-        self.plan_class(&roster(STUDENTS))?;
+        self.plan_class("micro-container", &roster(STUDENTS))?;
         self.browser().wait_for("#form", "For 30 servers")?;
         self.look("plan")?;
         self.browser().click("label:has([name=confirmed])")?;
@@ -317,12 +318,18 @@ impl School {
         self.submit(fields, expected)
     }
 
+    fn end_class_in(&self, duration: &str) -> Result<()> {
+        self.change_whole_class("limits", &[("ends_at_ms", duration)], "earlier")?;
+        self.browser().click("label:has([name=earlier])")?;
+        self.submit(&[], "All were accepted")
+    }
+
     fn the_class_ends(&mut self, mailbox: &Mailbox) -> Result<()> {
         self.press("[action='/logout'] button")?;
         self.browser().fill("_email", TEACHER)?;
         self.browser().fill("_password", PASSWORD)?;
         self.press("form .primary")?;
-        self.change_whole_class("limits", &[("ends_at_ms", "20s")], "All were accepted")?;
+        self.end_class_in("20s")?;
         for address in (0..STUDENTS).map(email).chain([TEACHER.to_owned()]) {
             mailbox.wait(&address, "ends on")?;
             mailbox.wait(&address, "has ended")?;

@@ -27,7 +27,7 @@ impl School {
     fn the_largest_file_outlasts_a_refusal(&mut self) -> Result<()> {
         let mut roster = format!("email\n{}\n{}", email(ADA), email(BOB)).into_bytes();
         roster.resize(ROSTER_BYTES_MAX, b'\n');
-        self.plan_class(&roster)?;
+        self.plan_class("micro-container", &roster)?;
         self.submit(&[], "Nothing was changed yet")?;
         ensure!(!ctl(&self.cloud, "project list")?.contains("linux"));
         self.browser().click("label:has([name=confirmed])")?;

@@ -1,4 +1,4 @@
-//! The middle of a term: a new template, and a file from a backup.
+//! A whole term of two students, from its first template to its end.
 
 use anyhow::{Result, ensure};
 use nube_harness::Cloudctl;
@@ -6,21 +6,20 @@ use nube_harness::Cloudctl;
 use super::{ADA, School, ctl, project, roster};
 
 impl School {
-    fn teacher_changes_the_template(&mut self) -> Result<()> {
-        let cloud = &self.cloud;
+    /// The template is the server `draft` with one more file, which has the template's name.
+    fn teacher_makes_a_template(&self, name: &str) -> Result<()> {
         ctl(
-            cloud,
-            "--project school launch micro-container --name draft --wait running",
-        )?;
-        ctl(
-            cloud,
-            "--project school exec draft -- cp /etc/hostname /exercise-2",
+            &self.cloud,
+            &format!("--project school exec draft -- cp /etc/hostname /{name}"),
         )?;
         self.browser().open("/instances/draft")?;
         self.follow("/template")?;
-        self.submit(&[("name", "second")], "Started")?;
-        self.browser().wait_for("main", "succeeded")?;
+        self.submit(&[("name", name)], "Started")?;
+        self.browser().wait_for("main", "succeeded")
+    }
 
+    fn teacher_changes_the_template(&mut self) -> Result<()> {
+        self.teacher_makes_a_template("second")?;
         self.browser().open("/classes/linux")?;
         self.follow("/template")?;
         self.browser().choose("image", "second")?;
@@ -28,7 +27,10 @@ impl School {
         self.look("template")?;
         self.submit(&[], "Reset: all of linux")?;
         self.submit(&[("confirmed", "linux")], "All were accepted")?;
-        let read = format!("--project {} exec server -- cat /exercise-2", project(ADA));
+        let read = format!(
+            "--project {} exec server -- cat /first /second",
+            project(ADA)
+        );
         self.cloud.until("the student has the exercise", || {
             ctl(&self.cloud, &read).map(drop)
         })
@@ -69,16 +71,29 @@ impl School {
 
 #[test]
 #[ignore = "suite identity"]
-fn a_teacher_changes_the_template_and_reads_a_backup() -> Result<()> {
+fn a_teacher_takes_a_class_through_a_term() -> Result<()> {
     let mut school = School::open()?;
     ctl(&school.cloud, "--project school child allow --children 2")?;
-    school.plan_class(&roster(2))?;
+    ctl(
+        &school.cloud,
+        "--project school launch micro-container --name draft --wait running",
+    )?;
+    school.teacher_makes_a_template("first")?;
+    school.plan_class("first", &roster(2))?;
     school.browser().click("label:has([name=confirmed])")?;
     school.submit(&[], "The class has 2 students")?;
     school.wait_for_badges("running", 2)?;
 
+    school.teacher_hands_out_an_exercise()?;
+    school.teacher_holds_an_exam()?;
+    school.teacher_collects_at_the_deadline()?;
+    school.an_assistant_helps_and_sees_no_money()?;
     school.teacher_changes_the_template()?;
     school.teacher_downloads_a_file_of_a_backup()?;
     school.times_are_in_the_readers_zone()?;
+    school.end_class_in("3s")?;
+    school.browser().open("/classes/linux")?;
+    school.wait_for_badges("ended", 2)?;
+    school.cloud.verify_bill()?;
     school.inspection.end()
 }

@@ -1,0 +1,148 @@
+//! Turns an uploaded file, or the contents of a ZIP file, into the tar archive of a handout.
+
+use std::collections::BTreeSet;
+use std::io::{self, Cursor, Read};
+use std::path::{Path, PathBuf};
+
+use nube_client::class::too_large_to_hand_out;
+use nube_client::error::{Context, Error, Result};
+use nube_types::limits::HANDOUT_BYTES_MAX;
+use tar::{Builder, EntryType, Header};
+
+use crate::visit::now_ms;
+
+/// macOS adds this folder to its ZIP files.
+const RESOURCE_FORKS: &str = "__MACOSX";
+
+struct Archive(Builder<Vec<u8>>);
+
+impl Archive {
+    /// Adds a file, or a folder if there is no data.
+    fn add(&mut self, path: &Path, data: Option<&[u8]>, is_program: bool) -> Result<()> {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(data.map_or(EntryType::Directory, |_| EntryType::Regular));
+        header.set_mode(if is_program || data.is_none() {
+            0o755
+        } else {
+            0o644
+        });
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(now_ms() / 1000);
+        let data = data.unwrap_or_default();
+        header.set_size(data.len() as u64);
+        self.0
+            .append_data(&mut header, path, data)
+            .context(format!("`{}`", path.display()))?;
+        match self.0.get_ref().len() as u64 > HANDOUT_BYTES_MAX {
+            true => Err(too_large_to_hand_out()),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds the contents of a ZIP file. Returns the names of its top entries.
+    fn add_zip(&mut self, file: &[u8]) -> Result<BTreeSet<PathBuf>> {
+        let damaged = |error: &dyn std::fmt::Display| {
+            Error::usage(format!("The ZIP file cannot be read: {error}."))
+        };
+        let mut zip = zip::ZipArchive::new(Cursor::new(file)).map_err(|error| damaged(&error))?;
+        let mut tops = BTreeSet::new();
+        for index in 0..zip.len() {
+            let entry = zip.by_index(index).map_err(|error| damaged(&error))?;
+            let path = entry.enclosed_name().filter(|_| !entry.is_symlink());
+            let path =
+                path.ok_or_else(|| damaged(&"it has a link, or a path that leads outside"))?;
+            let Some(top) = path.iter().next().filter(|top| *top != RESOURCE_FORKS) else {
+                continue;
+            };
+            tops.insert(PathBuf::from(top));
+            if entry.is_dir() {
+                self.add(&path, None, false)?;
+                continue;
+            }
+            let is_program = entry.unix_mode().is_some_and(|mode| mode & 0o100 != 0);
+            let mut data = Vec::new();
+            let read: io::Result<_> = entry.take(HANDOUT_BYTES_MAX + 1).read_to_end(&mut data);
+            read.map_err(|error| damaged(&error))?;
+            self.add(&path, Some(&data), is_program)?;
+        }
+        Ok(tops)
+    }
+}
+
+/// Returns the handout's name and its archive.
+pub fn archive(file_name: &str, file: &[u8], unpacks_zip: bool) -> Result<(String, Vec<u8>)> {
+    let mut archive = Archive(Builder::new(Vec::new()));
+    let mut name = file_name.replace('/', "_");
+    if unpacks_zip && name.to_lowercase().ends_with(".zip") {
+        let tops = archive.add_zip(file)?;
+        name = match Vec::from_iter(tops).as_slice() {
+            [] => return Err(Error::usage("The ZIP file is empty.")),
+            [only] => only.to_string_lossy().into_owned(),
+            _ => format!("the files of {name}"),
+        };
+    } else {
+        archive.add(Path::new(&name), Some(file), file.starts_with(b"#!"))?;
+    }
+    Ok((name, archive.0.into_inner().context("pack")?))
+}
+
+#[cfg(test)]
+mod test {
+    use std::io::Write;
+
+    use super::*;
+
+    fn zip(files: &[(&str, &[u8])]) -> Vec<u8> {
+        let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
+        for (name, data) in files {
+            writer
+                .start_file(*name, zip::write::SimpleFileOptions::default())
+                .expect("a file");
+            writer.write_all(data).expect("written");
+        }
+        writer.finish().expect("finished").into_inner()
+    }
+
+    fn unpacked(file_name: &str, file: &[u8], unpacks_zip: bool) -> (String, Vec<String>) {
+        let (name, bytes) = archive(file_name, file, unpacks_zip).expect("packed");
+        let mut tar = tar::Archive::new(&bytes[..]);
+        let entries = tar.entries().expect("entries");
+        let paths = entries.map(|entry| {
+            entry
+                .expect("an entry")
+                .path()
+                .expect("a path")
+                .display()
+                .to_string()
+        });
+        (name, paths.collect())
+    }
+
+    #[test]
+    fn a_zip_file_becomes_its_contents_unless_that_is_declined() {
+        let file = zip(&[("ex1/a.c", b"int"), ("__MACOSX/ex1/._a.c", b"")]);
+        assert_eq!(
+            unpacked("Ex.ZIP", &file, true),
+            ("ex1".to_owned(), vec!["ex1/a.c".to_owned()])
+        );
+        assert_eq!(
+            unpacked("Ex.ZIP", &file, false),
+            ("Ex.ZIP".to_owned(), vec!["Ex.ZIP".to_owned()])
+        );
+    }
+
+    #[test]
+    fn a_zip_file_that_is_unsafe_or_unpacks_too_large_is_refused() {
+        let zeros = vec![0; HANDOUT_BYTES_MAX as usize + 1];
+        for (file, cause) in [
+            (zip(&[("../../etc/passwd", b"")]), "leads outside"),
+            (zip(&[("zeros", &zeros)]), "at most 64 MiB"),
+            (zip(&[]), "empty"),
+            (b"text".to_vec(), "cannot be read"),
+        ] {
+            let error = archive("a.zip", &file, true).expect_err(cause).render();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

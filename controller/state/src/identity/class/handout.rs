@@ -1,0 +1,241 @@
+//! Files that a class hands out. The leader copies each to a student's server once it runs.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::{HANDOUT_BYTES_MAX, HANDOUTS_PER_CLASS_MAX};
+use nube_types::retry::Backoff;
+use nube_types::{InstanceId, PlacementEpoch, ProjectId, TimestampMs};
+
+use super::{Class, Purpose};
+use crate::cluster::node::bounded;
+use crate::compute::instance::admission::{self, Action};
+use crate::storage::{released, restore, upload};
+use crate::{Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource};
+
+/// The first attempts follow each other closely, because a VM's guest agent may still be starting.
+const RETRIES: Backoff = Backoff::Doubling {
+    first_ms: 1_000,
+    max_ms: 15 * 60_000,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Handout {
+    /// The proposer generates the id.
+    #[n(0)]
+    pub id: u64,
+    /// The name of the file or folder, which is only shown.
+    #[n(1)]
+    pub name: String,
+    /// The folder of the servers into which the archive is unpacked.
+    #[n(2)]
+    pub folder: String,
+    /// A tar archive that the parent has uploaded.
+    #[n(3)]
+    pub archive: Blob,
+    /// An empty set stands for the whole class, with those who join later.
+    #[n(4)]
+    pub recipients: BTreeSet<ProjectId>,
+    /// The state machine sets this, and ignores it in a command.
+    #[n(5)]
+    pub created_at: TimestampMs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Delivery {
+    #[n(0)]
+    pub server: InstanceId,
+    #[n(1)]
+    pub at: TimestampMs,
+    /// The number of failures in a row, which is 0 once the files have arrived.
+    #[n(2)]
+    pub failures: u32,
+    #[n(3)]
+    pub problem: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RecordHandout {
+    #[n(0)]
+    pub server: InstanceId,
+    /// The result of a copy to an earlier disk is ignored.
+    #[n(1)]
+    pub epoch: PlacementEpoch,
+    #[n(2)]
+    pub handout: u64,
+    #[n(3)]
+    pub problem: Option<String>,
+}
+
+impl Handout {
+    pub fn is_for(&self, project: ProjectId) -> bool {
+        self.recipients.is_empty() || self.recipients.contains(&project)
+    }
+}
+
+/// Returns the handouts for a student's project, oldest first.
+pub fn of_student(state: &State, project: ProjectId) -> impl Iterator<Item = &Handout> {
+    let handouts = super::of_child(state, project)
+        .into_iter()
+        .flat_map(|class| &class.handouts);
+    handouts.filter(move |handout| handout.is_for(project))
+}
+
+/// Returns the last attempt to copy the handout to this server.
+pub fn delivery<'a>(
+    state: &'a State,
+    server: &Instance,
+    handout: &Handout,
+) -> Option<&'a Delivery> {
+    let delivery = state
+        .coursework
+        .get(&server.project)?
+        .deliveries
+        .get(&handout.id);
+    delivery.filter(|delivery| delivery.server == server.id)
+}
+
+/// Returns the server of the project, with the handout that it should get now.
+pub fn next(state: &State, project: ProjectId) -> Option<(&Instance, &Handout)> {
+    let server = super::server(state, project)?;
+    let is_due = |handout: &&Handout| match delivery(state, server, handout) {
+        None => true,
+        Some(last) if last.failures == 0 => false,
+        Some(last) => {
+            last.at < server.state_changed_at
+                || state.time.since_ms(last.at) >= RETRIES.pause_ms(last.failures - 1)
+        }
+    };
+    let handout = of_student(state, project).find(is_due)?;
+    let is_awake = (server.desired, server.state)
+        == (DesiredState::Running, InstanceState::Running)
+        && !server.is_asleep()
+        && !server.is_hibernated();
+    let loses_its_disk = matches!(
+        super::running_backup(state, project),
+        Some(Purpose::Reset(..))
+    ) || restore::of_instance(state, server.id).is_some();
+    let is_open = admission::check(state, server, Action::Connect).is_ok();
+    (is_awake && is_open && !loses_its_disk).then_some((server, handout))
+}
+
+pub(super) fn add(state: &mut State, mut class: Class, handout: &Handout) -> Result<(), Refusal> {
+    super::check_folder(&handout.folder)?;
+    class.choose(state, &handout.recipients)?;
+    let limit_name = "handouts in a class; withdraw one first";
+    resource::check_room(limit_name, class.handouts.len(), HANDOUTS_PER_CLASS_MAX)?;
+    if class.handouts.iter().any(|other| other.id == handout.id) {
+        return Err(Refusal::IdTaken(handout.id.to_string()));
+    }
+    if upload::owned(state, class.parent, &handout.archive.sha256).as_ref()
+        != Some(&handout.archive)
+    {
+        return Err(Refusal::invalid(
+            "archive",
+            "this project has not uploaded it, or too long ago",
+        ));
+    }
+    if handout.archive.size_bytes > HANDOUT_BYTES_MAX {
+        let rule = format!(
+            "at most {} MiB; put more into the template",
+            HANDOUT_BYTES_MAX >> 20
+        );
+        return Err(Refusal::invalid("archive", rule));
+    }
+    upload::consume(state, class.parent, &handout.archive);
+    class.handouts.push(Handout {
+        created_at: state.time,
+        ..handout.clone()
+    });
+    super::store(state, class);
+    Ok(())
+}
+
+/// Ends a handout. The servers that have its files keep them.
+pub(super) fn withdraw(state: &mut State, mut class: Class, id: u64) {
+    for handout in class.handouts.extract_if(.., |handout| handout.id == id) {
+        released::note(
+            state,
+            class.parent,
+            released::Files::Images,
+            handout.archive.size_bytes,
+        );
+    }
+    let seats = super::seats(state, class.parent, &class.name);
+    for project in Vec::from_iter(seats.map(|child| child.project)) {
+        state.coursework.update(&project, |coursework| {
+            drop(coursework.deliveries.remove(&id))
+        });
+    }
+    super::store(state, class);
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outcome, Refusal> {
+    let server = state.instances.get(&command.server);
+    let Some(server) = server.filter(|server| server.epoch == command.epoch) else {
+        return Ok(Outcome::Done);
+    };
+    let project = server.project;
+    let Some(handout) = of_student(state, project).find(|handout| handout.id == command.handout)
+    else {
+        return Ok(Outcome::Done);
+    };
+    let last = delivery(state, server, handout);
+    if last.is_some_and(|last| last.failures == 0) {
+        return Ok(Outcome::Done);
+    }
+    let since_start = last.filter(|last| last.at >= server.state_changed_at);
+    let earlier_failures = since_start.map_or(0, |last| last.failures);
+    let delivery = Delivery {
+        server: server.id,
+        at: state.time,
+        failures: command
+            .problem
+            .as_ref()
+            .map_or(0, |_| earlier_failures.saturating_add(1)),
+        problem: bounded(command.problem.as_deref().unwrap_or_default()),
+    };
+    super::update_coursework(state, project, |coursework| {
+        coursework.deliveries.insert(command.handout, delivery);
+    });
+    Ok(Outcome::Done)
+}
+
+/// Makes a server that has got a new disk from its class's template get the handouts again.
+pub(crate) fn note_rebuild(state: &mut State, rebuild: &crate::command::RebuildInstance) {
+    let seat =
+        crate::identity::child::get(state, rebuild.project).and_then(|child| child.seat.as_ref());
+    if seat.is_some_and(|seat| seat.image == rebuild.image) {
+        state.coursework.update(&rebuild.project, |coursework| {
+            coursework
+                .deliveries
+                .retain(|_, delivery| delivery.server != rebuild.instance);
+        });
+    }
+}
+
+/// Keeps the handouts from before a restored backup from replacing the student's work in it.
+pub(crate) fn note_restore(state: &mut State, instance: &Instance, backed_up_at: TimestampMs) {
+    if super::server(state, instance.project).is_none_or(|server| server.id != instance.id) {
+        return;
+    }
+    let (older, newer): (Vec<_>, Vec<_>) = of_student(state, instance.project)
+        .map(|handout| (handout.id, handout.created_at))
+        .partition(|(_, created_at)| *created_at < backed_up_at);
+    if older.is_empty() && newer.is_empty() {
+        return;
+    }
+    let delivered = Delivery {
+        server: instance.id,
+        at: state.time,
+        failures: 0,
+        problem: String::new(),
+    };
+    super::update_coursework(state, instance.project, |coursework| {
+        coursework.deliveries = older
+            .iter()
+            .map(|(id, _)| (*id, delivered.clone()))
+            .collect();
+    });
+}

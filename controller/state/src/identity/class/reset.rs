@@ -1,0 +1,220 @@
+//! A reset that can be undone. The server's disk is backed up first, and replaced only when that has
+//! succeeded. Undoing is a reset too, so it also keeps what it replaces.
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use nube_types::ability::Ability;
+use nube_types::limits::{REPLACED_DISK_DAYS, REPLACED_DISKS_MAX};
+use nube_types::{BackupId, ImageId, InstanceId, ProjectId, TimestampMs};
+
+use super::{Coursework, Purpose};
+use crate::billing::account;
+use crate::cluster::event::Note;
+use crate::cluster::node::bounded;
+use crate::cluster::{clock, problem};
+use crate::command::{RebuildInstance, StartRestore};
+use crate::compute::instance::{self, rebuild};
+use crate::identity::child;
+use crate::storage::backup::{self, protection};
+use crate::storage::loss::OwnDisk;
+use crate::storage::{restore, volume};
+use crate::{Backup, Instance, Kind, Outcome, Refusal, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Replacement {
+    /// A disk from this image, with this encrypted user-data.
+    #[n(0)]
+    Template(#[n(0)] ImageId, #[n(1)] ByteVec),
+    #[n(1)]
+    Backup(#[n(0)] BackupId),
+}
+
+/// Returns when the backup of a replaced disk is deleted.
+pub fn kept_until(backup: &Backup) -> TimestampMs {
+    TimestampMs(
+        backup
+            .created_at
+            .0
+            .saturating_add(REPLACED_DISK_DAYS * 86_400_000),
+    )
+}
+
+/// Returns the backups of the disks that resets of the project's server have replaced, oldest first.
+pub fn replaced_disks(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
+    let origin =
+        super::server(state, project).map(|server| protection::root_disk(state, server.id));
+    let coursework = state.coursework.get(&project).into_iter();
+    coursework
+        .flat_map(|coursework| &coursework.replaced_disks)
+        .filter_map(|id| state.backups.get(id))
+        .filter(move |backup| Some(backup.origin) == origin)
+}
+
+/// Returns the backup of the disk that the last reset has replaced.
+pub fn previous_disk(state: &State, project: ProjectId) -> Option<&Backup> {
+    replaced_disks(state, project).last()
+}
+
+/// Refuses to keep one more disk than a student may have. The last place is for an undo.
+fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> Result<(), Refusal> {
+    let coursework = state.coursework.get(&project);
+    let kept = coursework.map_or(0, |coursework| coursework.replaced_disks.len());
+    let reserved = usize::from(matches!(replacement, Replacement::Template(..)));
+    if kept + reserved < REPLACED_DISKS_MAX {
+        return Ok(());
+    }
+    let why = format!(
+        "keeps {kept} replaced disks already, each for {REPLACED_DISK_DAYS} days; the teacher can \
+         reset it with --discard, or restore one with `cloudctl restore`, and both lose the present disk"
+    );
+    Err(Refusal::blocked(
+        Kind::Project,
+        account::project_name(state, project),
+        why,
+    ))
+}
+
+/// Returns whether the project's server still has the disk that a reset is about to replace.
+pub fn is_under_way(state: &State, project: ProjectId) -> bool {
+    let restore =
+        super::server(state, project).and_then(|server| restore::of_instance(state, server.id));
+    matches!(
+        super::running_backup(state, project),
+        Some(Purpose::Reset(..))
+    ) || restore
+        .and_then(|operation| operation.as_restore())
+        .is_some_and(|job| job.to.is_none())
+}
+
+/// Returns whether the server's root disk may hold anything that a student has written.
+pub(super) fn has_data(state: &State, server: &Instance) -> bool {
+    // An older agent does not report which disks it has.
+    server.own_disk == Some(OwnDisk::Made)
+        || (server.own_disk.is_none() && !state.host_can(server.node, Ability::ProvesData))
+        || server.pending_backup().is_some()
+        || volume::root_of(state, server.id).is_some()
+}
+
+pub(crate) fn start(
+    state: &mut State,
+    project: ProjectId,
+    replacement: Replacement,
+) -> Result<Outcome, Refusal> {
+    let name = account::project_name(state, project);
+    if child::find(state, project)?.seat.is_none() {
+        return Err(Refusal::blocked(Kind::Project, name, "belongs to no class"));
+    }
+    let server = super::server(state, project).cloned();
+    let server = server.ok_or_else(|| Refusal::blocked(Kind::Project, &name, "has no server"))?;
+    let equals_a_backup = server.pending_backup().is_some();
+    state.atomically(|state| {
+        super::update_coursework(state, project, |coursework| {
+            coursework.reset_problem.clear()
+        });
+        if equals_a_backup || !has_data(state, &server) {
+            return replace(state, project, server.id, &replacement);
+        }
+        check_room(state, project, &replacement)?;
+        // What would refuse the replacement later refuses the request now.
+        replace(&mut state.clone(), project, server.id, &replacement)?;
+        super::start_backup(state, &server, Purpose::Reset(server.id, replacement))?;
+        Ok(Outcome::Instances(vec![server.id]))
+    })
+}
+
+/// Replaces the disk. A student's delete protection does not bind the teacher.
+fn replace(
+    state: &mut State,
+    project: ProjectId,
+    server: InstanceId,
+    replacement: &Replacement,
+) -> Result<Outcome, Refusal> {
+    state.atomically(|state| {
+        let unprotected = Instance {
+            protected: false,
+            ..instance::living(state, project, server)?.clone()
+        };
+        instance::store(state, unprotected);
+        match replacement {
+            Replacement::Template(image, user_data) => {
+                let command = RebuildInstance {
+                    project,
+                    instance: server,
+                    image: *image,
+                    user_data_sealed: Some(user_data.to_vec()),
+                };
+                rebuild::rebuild(state, &command)
+            }
+            Replacement::Backup(backup) => {
+                let command = StartRestore {
+                    operation: super::operation_id(state, project),
+                    project,
+                    instance: server,
+                    backup: Some(*backup),
+                    may_rebuild: false,
+                };
+                restore::start(state, &command)
+            }
+        }
+    })
+}
+
+pub(super) fn after_backup(
+    state: &mut State,
+    project: ProjectId,
+    (server, replacement): (InstanceId, &Replacement),
+    result: Result<BackupId, &str>,
+) {
+    let replaced = result
+        .map_err(|problem| format!("its disk could not be saved: {problem}"))
+        .and_then(
+            |backup| match replace(state, project, server, replacement) {
+                Ok(_) => Ok(backup),
+                Err(refusal) => Err(refusal.to_string()),
+            },
+        );
+    match replaced {
+        Ok(backup) => super::update_coursework(state, project, |coursework| {
+            coursework.replaced_disks.push(backup);
+        }),
+        Err(cause) => {
+            super::update_coursework(state, project, |coursework| {
+                coursework.reset_problem = bounded(&cause)
+            });
+            let name = format!("reset of {}", account::project_name(state, project));
+            let cause = format!("the server is unchanged, because {cause}");
+            problem::record_incident(state, child::payer(state, project), name, cause);
+        }
+    }
+}
+
+/// Returns a replaced disk whose time is over.
+pub(super) fn expired(state: &State, coursework: &Coursework) -> Option<BackupId> {
+    let oldest = *coursework.replaced_disks.first()?;
+    let is_over = state
+        .backups
+        .get(&oldest)
+        .is_none_or(|backup| kept_until(backup) <= state.time);
+    (is_over && clock::unconfirmed_since(state).is_none()).then_some(oldest)
+}
+
+pub(super) fn expire(state: &mut State, project: ProjectId) {
+    if let Some(id) = state
+        .coursework
+        .get(&project)
+        .and_then(|coursework| expired(state, coursework))
+    {
+        state.coursework.update(&project, |coursework| {
+            coursework.replaced_disks.retain(|kept| *kept != id)
+        });
+        backup::delete_unneeded_of_class(state, project);
+    }
+}
+
+pub(crate) fn note(state: &State, project: ProjectId, replacement: Replacement) -> Note {
+    let action = match replacement {
+        Replacement::Template(..) => "child.reset",
+        Replacement::Backup(_) => "child.undo_reset",
+    };
+    child::note(action, state, project)
+}

@@ -1,0 +1,128 @@
+//! Collections: the deadline, what holds a server, and what a student cannot prevent.
+
+use nube_state::command::PowerAction;
+use nube_state::identity::child::UpdateChild;
+use nube_state::identity::child::limits::Limits;
+use nube_state::identity::class::collection::Submission;
+use nube_state::identity::class::{ClassEdit, Coursework};
+use nube_state::{Command, Quota};
+
+use super::{DAY_MS, HOUR_MS, change, collect, collection, term};
+use crate::fixture::class::{QUOTA, limits};
+use crate::fixture::{self, PROJECT, at_ms};
+use crate::storage::restore::cloud::Cloud;
+use crate::storage::restore::{HOME, MINUTE_MS, VM};
+
+fn submission(cloud: &Cloud) -> Option<&Submission> {
+    let Coursework { submissions, .. } = cloud.state().coursework.get(&PROJECT)?;
+    submissions.get(&1)
+}
+
+fn is_waiting(cloud: &Cloud) -> bool {
+    matches!(submission(cloud), Some(Submission::Waiting { .. }))
+}
+
+#[test]
+fn a_server_is_held_from_the_deadline_until_its_backup_exists() {
+    let mut cloud = term();
+    cloud.done(collect(1, HOUR_MS));
+    cloud.lead(HOUR_MS - 1);
+    assert!(submission(&cloud).is_none() && !cloud.instance(VM).is_held_asleep());
+
+    cloud.lead(1);
+    assert!(is_waiting(&cloud) && cloud.instance(VM).is_held_asleep());
+    cloud.refuses(fixture::exec(VM), "collects the work");
+    cloud.refuses(
+        fixture::action(VM, PowerAction::Delete, false),
+        "collects the work",
+    );
+    cloud.report_sleep(true);
+    let backup = cloud.finish_backup();
+    cloud.lead(1_000);
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+    assert!(!cloud.instance(VM).is_held_asleep());
+    cloud.report_sleep(false);
+    cloud.done(fixture::exec(VM));
+
+    cloud.refuses(collect(1, 0), "was collected already");
+    cloud.refuses(Command::DeleteBackup(PROJECT, backup), "class");
+    cloud.done(change(ClassEdit::DeleteCollection(1)));
+    assert!(cloud.state().backups.is_empty());
+}
+
+#[test]
+fn work_is_collected_after_the_end_and_without_quota() {
+    let mut cloud = term();
+    cloud.done(Command::UpdateChild(Box::new(UpdateChild {
+        project: PROJECT,
+        quota: Quota {
+            // The student's image takes all of this.
+            image_mib: Some(309),
+            ..QUOTA
+        },
+        limits: Limits {
+            ends_at: Some(at_ms(MINUTE_MS)),
+            ..limits()
+        },
+    })));
+    cloud.lead(MINUTE_MS);
+    cloud.settle();
+    let (_, own_backup) = cloud.backup_command(nube_state::storage::backup::Origin::Instance(VM));
+    cloud.cluster.refused(own_backup);
+
+    cloud.done(collect(1, 0));
+    let backup = cloud.finish_backup();
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+}
+
+#[test]
+fn a_host_that_is_down_at_the_deadline_is_waited_for() {
+    let mut cloud = term();
+    cloud.silence(HOME);
+    cloud.done(collect(1, 0));
+    cloud.lead(HOUR_MS);
+    assert!(is_waiting(&cloud) && cloud.running_backup().is_none());
+
+    cloud.connect(HOME);
+    cloud.lead(5 * MINUTE_MS);
+    let backup = cloud.finish_backup();
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+}
+
+#[test]
+fn a_host_that_stays_down_for_a_day_leaves_the_work_missing() {
+    let mut cloud = term();
+    cloud.silence(HOME);
+    cloud.done(collect(1, 0));
+    cloud.lead(DAY_MS + 1);
+    let missing = Submission::Missing("its host does not answer".to_owned());
+    assert_eq!(submission(&cloud), Some(&missing));
+    assert!(cloud.teacher_problems().contains("was not collected"));
+}
+
+#[test]
+fn a_server_whose_backups_fail_is_released_after_ten_minutes() {
+    let mut cloud = term();
+    cloud.done(collect(1, 0));
+    cloud.report_sleep(true);
+    cloud.fail_backup();
+    cloud.lead(11 * MINUTE_MS);
+    assert!(is_waiting(&cloud) && cloud.instance(VM).is_held_asleep());
+
+    cloud.fail_backup();
+    cloud.lead(0);
+    assert!(!cloud.instance(VM).is_held_asleep());
+    assert!(cloud.teacher_problems().contains("the disk is full"));
+}
+
+#[test]
+fn a_folder_must_be_a_whole_plain_path() {
+    let mut cloud = term();
+    for folder in ["work", "/srv/../etc", "/srv/a\nb", "", &"/a".repeat(200)] {
+        let mut bad = collection(1, HOUR_MS);
+        folder.clone_into(&mut bad.folder);
+        cloud.refuses(change(ClassEdit::Collect(bad)), "whole path");
+    }
+    cloud.refuses(collect(1, 400 * DAY_MS), "a year ahead");
+    cloud.done(collect(1, HOUR_MS));
+}

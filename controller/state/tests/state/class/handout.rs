@@ -1,0 +1,98 @@
+//! Which server gets which handout, and when.
+
+use std::collections::BTreeSet;
+
+use nube_state::command::PowerAction;
+use nube_state::identity::class::ClassEdit;
+use nube_state::identity::class::handout::{self, Handout, RecordHandout};
+use nube_state::storage::upload::NoteUpload;
+use nube_state::{Blob, Command};
+
+use super::{change, term};
+use crate::fixture::class::TEACHER;
+use crate::fixture::{self, PROJECT, at_ms};
+use crate::storage::restore::VM;
+use crate::storage::restore::cloud::Cloud;
+
+/// The byte of which the archive's checksum consists.
+pub const FILE: u8 = 183;
+
+pub fn sheet(id: u64) -> Handout {
+    Handout {
+        id,
+        name: "sheet".to_owned(),
+        folder: "/root".to_owned(),
+        archive: Blob {
+            sha256: [FILE; 32],
+            size_bytes: 2_048,
+        },
+        recipients: BTreeSet::new(),
+        created_at: at_ms(0),
+    }
+}
+
+impl Cloud {
+    pub(super) fn hand_out(&mut self, id: u64) {
+        for stored in [false, true] {
+            let file = sheet(id).archive;
+            self.done(Command::NoteUpload(NoteUpload {
+                project: TEACHER,
+                file,
+                stored,
+            }));
+        }
+        self.done(change(ClassEdit::HandOut(sheet(id))));
+    }
+
+    pub(super) fn due_handout(&self) -> Option<u64> {
+        handout::next(self.state(), PROJECT).map(|(_, handout)| handout.id)
+    }
+
+    pub(super) fn deliver(&mut self, problem: Option<&str>) {
+        self.done(Command::RecordHandout(RecordHandout {
+            server: VM,
+            epoch: self.instance(VM).epoch,
+            handout: self.due_handout().expect("a handout is due"),
+            problem: problem.map(str::to_owned),
+        }));
+    }
+}
+
+#[test]
+fn a_stopped_server_gets_its_handouts_in_order_when_it_runs() {
+    let mut cloud = term();
+    cloud.done(fixture::action(VM, PowerAction::Stop, false));
+    cloud.settle();
+    cloud.hand_out(9);
+    cloud.hand_out(2);
+    assert_eq!(cloud.due_handout(), None);
+
+    cloud.done(fixture::action(VM, PowerAction::Start, false));
+    cloud.settle();
+    for id in [9, 2] {
+        assert_eq!(cloud.due_handout(), Some(id));
+        cloud.deliver(None);
+    }
+    assert_eq!(cloud.due_handout(), None);
+}
+
+#[test]
+fn a_failed_copy_is_repeated_after_a_pause_until_it_is_withdrawn() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(Some("the disk is full"));
+    assert_eq!(cloud.due_handout(), None);
+    cloud.pass(1_000);
+    assert_eq!(cloud.due_handout(), Some(1));
+    cloud.done(change(ClassEdit::WithdrawHandout(1)));
+    assert_eq!(cloud.due_handout(), None);
+}
+
+#[test]
+fn a_class_cannot_hand_out_another_project_s_file() {
+    let mut cloud = term();
+    cloud.done(fixture::upload(FILE, 2_048, false));
+    cloud.done(fixture::upload(FILE, 2_048, true));
+    cloud.refuses(change(ClassEdit::HandOut(sheet(1))), "has not uploaded it");
+    cloud.hand_out(1);
+}

@@ -1,0 +1,81 @@
+//! Timetables, and what is billed outside a class's hours.
+
+use nube_state::command::PowerAction;
+use nube_state::compute::instance::sleep::Request;
+use nube_state::compute::timetable::Owner;
+use nube_state::{Command, DesiredState, HostFailurePolicy};
+use nube_types::InstanceId;
+
+use super::{DAY_MS, HOUR_MS, class_owner, period, set_hours, term, week};
+use crate::fixture::{self, PROJECT, at_ms};
+use crate::storage::restore::cloud::new_launch;
+use crate::storage::restore::{HOME, MINUTE_MS, VM};
+
+fn advance(owner: Owner, after_ms: u64, is_open: bool, until_ms: u64) -> Command {
+    Command::AdvanceTimetable(owner, at_ms(after_ms), period(is_open, until_ms))
+}
+
+#[test]
+fn a_lesson_is_billed_to_its_end_even_if_the_leader_is_late() {
+    let mut cloud = term();
+    cloud.done(set_hours(true, HOUR_MS));
+    cloud.pass(HOUR_MS + 20 * MINUTE_MS);
+    cloud.done(advance(class_owner(), HOUR_MS, false, DAY_MS));
+    assert_eq!(cloud.billed_s(VM), [(0, Some(3_600))]);
+    assert!(cloud.instance(VM).is_held_asleep());
+}
+
+#[test]
+fn nothing_runs_between_binding_lessons_and_everything_starts_for_the_next() {
+    let late = InstanceId(91);
+    let mut cloud = term();
+    cloud.done(set_hours(false, HOUR_MS));
+    cloud.report_sleep(true);
+    let wake = Command::RequestSleep(PROJECT, VM, Request::Wake);
+    cloud.refuses(wake, "only during its class's hours");
+    cloud.done(Command::LaunchInstances(new_launch(
+        late,
+        HOME,
+        HostFailurePolicy::Keep,
+    )));
+    assert_eq!(cloud.instance(late).desired, DesiredState::Stopped);
+
+    cloud.lead(HOUR_MS);
+    cloud.done(advance(class_owner(), HOUR_MS, true, 2 * HOUR_MS));
+    cloud.lead(0);
+    cloud.report_sleep(false);
+    cloud.settle();
+    for id in [VM, late] {
+        assert_eq!(cloud.billed_s(id).last(), Some(&(3_600, None)), "{id}");
+    }
+}
+
+#[test]
+fn an_instance_s_own_timetable_lets_it_be_woken_between_lessons() {
+    let owner = || Owner::Instance(PROJECT, VM);
+    let set = |is_binding| {
+        Command::SetTimetable(owner(), Some((week(is_binding), period(true, HOUR_MS))))
+    };
+    let mut cloud = term();
+    cloud.refuses(set(true), "only the hours of a class");
+    cloud.done(set(false));
+    cloud.pass(HOUR_MS);
+    cloud.done(advance(owner(), HOUR_MS, false, DAY_MS));
+    cloud.report_sleep(true);
+    cloud.done(Command::RequestSleep(PROJECT, VM, Request::Wake));
+    cloud.report_sleep(false);
+
+    // A repeated entry of the leader does not put it to sleep again.
+    cloud.done(advance(owner(), HOUR_MS, false, DAY_MS));
+    assert!(
+        cloud
+            .instance(VM)
+            .sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.pending.is_none())
+    );
+
+    cloud.done(fixture::action(VM, PowerAction::Delete, false));
+    cloud.settle();
+    assert!(cloud.state().timetables.is_empty());
+}

@@ -1,0 +1,99 @@
+//! Assistants, and changes of the roster during a term.
+
+use anyhow::{Context, Result};
+use nube_harness::Cloud;
+
+use super::school::{self, User};
+use super::{ANN, BO, CREATE, CY, FORBIDDEN, NOT_FOUND, SHOW, write_roster};
+
+/// Returns the teacher of the running class `os`, with Ann and Bo.
+fn begin(cloud: &Cloud) -> Result<User<'_>> {
+    crate::changes::await_version(cloud, 4)?;
+    let teacher = User::teacher(cloud)?;
+    write_roster(cloud, &format!("{ANN}\n{BO}\n"))?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "running", 2)?;
+    Ok(teacher)
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn an_assistant_helps_in_one_class_until_the_removal() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    teacher.ok(&CREATE.replace(" os ", " db "))?;
+    let added = teacher.json("class assistant os tom@example.edu")?;
+    let link = added["assistants"][0]["invitation_url"]
+        .as_str()
+        .context("a link")?;
+    let tom = User::accept(&cloud, "tom", link)?;
+
+    for line in [
+        "class stop os",
+        "class start os",
+        "class hand-out os roster.csv",
+        "class collect os work --at 1h --name first",
+        "--project school.os-ann show server",
+    ] {
+        tom.ok(line)?;
+    }
+    // A simulated host makes no backups, so the reset gets no further than that.
+    assert!(
+        tom.run("class reset os --yes")?
+            .out
+            .contains("could not be saved")
+    );
+    let limit_nanos = "5000000000";
+    assert!(teacher.json(SHOW)?.to_string().contains(limit_nanos));
+    assert!(!tom.json(SHOW)?.to_string().contains(limit_nanos));
+    for (line, code) in [
+        ("class update os --limit 9", FORBIDDEN),
+        ("class reset os --discard --yes", FORBIDDEN),
+        ("class exam os --until 1h", FORBIDDEN),
+        ("class assistant os eve@example.edu", FORBIDDEN),
+        ("class delete-collection os first --yes", FORBIDDEN),
+        (CREATE, FORBIDDEN),
+        ("bill", FORBIDDEN),
+        ("--project school.os-ann bill", FORBIDDEN),
+        ("class status db", NOT_FOUND),
+        ("class stop db", NOT_FOUND),
+        ("--project school.db-ann show server", NOT_FOUND),
+    ] {
+        tom.run(line)?
+            .refused(code)
+            .with_context(|| line.to_owned())?;
+        teacher.ok(line)?;
+    }
+    tom.run("access-key create --role viewer")?
+        .refused(FORBIDDEN)?;
+
+    teacher.ok("class assistant os tom@example.edu --remove")?;
+    tom.run(SHOW)?.refused(FORBIDDEN).map(drop)
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_mistake_in_the_roster_loses_no_work() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    let ann = User::student(&cloud, "ann")?;
+    let server = teacher.child_field(ANN, "/instances/0/id")?;
+    let apply = |roster: &str, options: &str| {
+        write_roster(&cloud, roster)?;
+        teacher.ok(&format!("{CREATE} --yes {options}"))
+    };
+
+    apply(BO, "")?;
+    ann.run("list")?.refused(FORBIDDEN)?;
+    assert!(!teacher.ok(SHOW)?.contains(ANN) && teacher.ok("class status os")?.contains(ANN));
+
+    apply(&format!("{ANN}\n{BO}"), "")?;
+    assert_eq!(teacher.child_field(ANN, "/instances/0/id")?, server);
+    teacher.ok("class start os")?;
+    teacher.await_output(SHOW, "running", 2)?;
+
+    apply(&format!("{CY}\n{BO}"), &format!("--rename {ANN}={CY}"))?;
+    assert_eq!(teacher.child_field(CY, "/instances/0/id")?, server);
+    assert!(!teacher.ok("class status os")?.contains(ANN));
+    Ok(())
+}
