@@ -99,24 +99,45 @@ fn needs_invitation(state: &State, project: ProjectId, email: &str) -> bool {
 }
 
 fn check_replaces_nothing(state: &State, class: &Class, handout: &Handout) -> Result<(), Status> {
-    let namesakes = class
-        .handouts
-        .iter()
-        .filter(|earlier| (&earlier.name, &earlier.folder) == (&handout.name, &handout.folder));
     let mut recipients = class.students(state);
     recipients.retain(|project| handout.is_for(*project));
-    if !namesakes
-        .into_iter()
-        .any(|earlier| recipients.iter().any(|project| earlier.is_for(*project)))
-    {
+    let earlier = class
+        .handouts
+        .iter()
+        .filter(|earlier| recipients.iter().any(|project| earlier.is_for(*project)));
+    let mut places = earlier
+        .map(Handout::path)
+        .chain(class.withdrawn_paths.iter().cloned());
+    let path = handout.path();
+    let Some(place) = places.find(|place| place.starts_with(&path) || path.starts_with(place))
+    else {
         return Ok(());
-    }
+    };
     let text = format!(
-        "`{}` was handed out before, and a second copy would overwrite what the students have written \
+        "`{}` was handed out before, and this may overwrite what the students have written \
          in its files; hand out only the new files under another name, or choose to replace them (--replace)",
-        handout.name
+        place.trim_end_matches('/')
     );
     Err(status::precondition("WOULD_REPLACE", text))
+}
+
+/// Keeps a change of only the end from beginning a planned exam.
+fn check_beginning(
+    state: &State,
+    class: &Class,
+    chosen: &BTreeSet<ProjectId>,
+    exam: &Exam,
+) -> Result<(), Status> {
+    let students = class
+        .students(state)
+        .into_iter()
+        .filter(|project| chosen.is_empty() || chosen.contains(project));
+    let mut exams = students.filter_map(|project| class::exam::get(state, project));
+    if exam.begins_at.0 == 0 && exams.any(|own| own.begins_at < exam.ends_at && !own.is_running) {
+        let rule = "an exam is planned, so give its beginning too (--from); `1s` begins it at once";
+        return Err(status::invalid("begins_at_ms", rule));
+    }
+    Ok(())
 }
 
 /// Warns of a time at which some of the students' projects no longer exist.
@@ -306,14 +327,13 @@ impl ClassService for Service {
             is_running: false,
         });
         let set = |state: &State, class: &Class| {
+            let chosen = children(state, &permit, &change.children)?;
             if let Some(exam) = &exam {
+                check_beginning(state, class, &chosen, exam)?;
                 warn_of_closed_hours(class, exam, state.time);
                 warn_of_deletion(state, class, exam.ends_at);
             }
-            Ok(change_of(
-                class,
-                ClassEdit::SetExam(children(state, &permit, &change.children)?, exam),
-            ))
+            Ok(change_of(class, ClassEdit::SetExam(chosen, exam)))
         };
         self.commit((&permit, &change), &change.class_name, set)
             .await
@@ -375,6 +395,13 @@ impl ClassService for Service {
         let add = |state: &State, class: &Class| {
             if needs_invitation(state, permit.project, &email) {
                 check_console(&self.context, state)?;
+            }
+            let mut people =
+                class::seats(state, class.parent, &class.name).flat_map(|child| child.people());
+            if people.any(|person| person.email == email) {
+                warning::add(format!(
+                    "{email} is a student of this class, and can now read the others' work, also in an exam"
+                ));
             }
             Ok(change_of(class, ClassEdit::AddAssistant(email.clone())))
         };

@@ -24,20 +24,29 @@ fn is_section_title(record: &Record) -> bool {
     record.fields.len() == 1 && record.line().starts_with("3. ") && !record.has_at_sign()
 }
 
-pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> Result<(), String> {
-    let next_section = records
-        .iter()
-        .find(|record| record.number > header.record.number && is_section_title(record));
-    if let Some(title) = next_section {
+fn without_later_sections<'a>(
+    header: &Header,
+    records: &'a [Record],
+    people: &mut People,
+) -> &'a [Record] {
+    let is_later =
+        |record: &Record| record.number > header.record.number && is_section_title(record);
+    let end = records.iter().position(is_later).unwrap_or(records.len());
+    let (read, skipped) = records.split_at(end);
+    if let Some(title) = skipped.first() {
         people.note(
             "the sections from this one on were skipped",
             title.number,
             &title.line(),
         );
     }
+    read
+}
+
+pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> Result<(), String> {
+    let records = without_later_sections(&header, records, people);
     let (titles, body): (Vec<&Record>, Vec<&Record>) = records
         .iter()
-        .take_while(|record| next_section.is_none_or(|title| record.number < title.number))
         .filter(|record| record.fields != header.record.fields)
         .partition(|record| record.number < header.record.number);
     let email_column = email_column(&header, &body)?;

@@ -47,6 +47,9 @@ pub struct Class {
     /// The last exam that was set for the whole class. Only its times count, for those who join.
     #[n(6)]
     pub exam: Option<Exam>,
+    /// Where withdrawn handouts have left files, in which students may have written.
+    #[n(7)]
+    pub withdrawn_paths: Vec<String>,
 }
 
 impl Record for Class {
@@ -175,6 +178,7 @@ pub fn find(state: &State, parent: ProjectId, name: &Name) -> Result<Class, Refu
         handouts: Vec::new(),
         collections: Vec::new(),
         exam: None,
+        withdrawn_paths: Vec::new(),
     }))
 }
 

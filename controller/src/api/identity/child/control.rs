@@ -48,6 +48,7 @@ pub async fn run(
             ));
         }
         ChildAction::Reset | ChildAction::ResetKeepingDisk => {
+            warn_of_deadline(&state, child.project);
             match class::server(&state, child.project) {
                 None => return launch(context, permit, change, child.project, seat(child)?).await,
                 Some(server) if change.action() == ChildAction::Reset => {
@@ -91,6 +92,18 @@ pub async fn run(
     mutate(context, change, permit, |_| Ok(last.clone()))
         .await
         .map(drop)
+}
+
+fn warn_of_deadline(state: &State, project: ProjectId) {
+    let mut collections = class::of_child(state, project)
+        .into_iter()
+        .flat_map(|class| &class.collections);
+    if let Some(planned) = collections.find(|collection| !collection.has_begun) {
+        crate::api::warning::add(format!(
+            "the planned collection `{}` takes the new disk, unless you undo the reset before its deadline",
+            planned.name
+        ));
+    }
 }
 
 fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Command, Status> {

@@ -33,6 +33,8 @@ struct Student {
     name: String,
     /// The error says why there is no backup.
     backup: Result<Backup, String>,
+    /// It names the disk that a reset had replaced shortly before the deadline.
+    reset_note: Option<String>,
 }
 
 struct Job {
@@ -66,7 +68,20 @@ fn students(state: &State, class: &Class, collection: &Collection) -> Vec<Studen
         if !names.insert(name.to_lowercase()) {
             name = format!("{name} ({})", child.project);
         }
-        students.push(Student { name, backup });
+        let replaced = class::reset::replaced_disks(state, child.project)
+            .filter(|disk| disk.created_at < collection.deadline);
+        let reset_note = replaced.last().map(|disk| {
+            format!(
+                "its disk was replaced at {}; backup {} has the one before",
+                time(disk.created_at.0),
+                disk.name
+            )
+        });
+        students.push(Student {
+            name,
+            backup,
+            reset_note,
+        });
     }
     students.sort_by(|left, right| left.name.cmp(&right.name));
     students
@@ -120,9 +135,10 @@ impl Job {
                 Ok(backup) => self.copy(name, backup, entries_max).await?,
                 Err(cause) => Err(cause.clone()),
             };
+            let note = String::from_iter(student.reset_note.iter().map(|note| format!("; {note}")));
             match result {
-                Ok(summary) => collected.push(format!("{name}: {summary}")),
-                Err(cause) => missing.push(format!("{name}: {}", cause.trim())),
+                Ok(summary) => collected.push(format!("{name}: {summary}{note}")),
+                Err(cause) => missing.push(format!("{name}: {}{note}", cause.trim())),
             }
         }
         let is_container = |student: &Student| {

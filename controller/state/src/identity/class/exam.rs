@@ -66,7 +66,16 @@ pub(super) fn set(
         .exam
         .filter(|earlier| chosen.is_empty() && exam.is_some_and(|exam| exam.overlaps(*earlier)));
     let mut changes = Vec::new();
+    let ended = class
+        .exam
+        .filter(|earlier| chosen.is_empty() && exam.is_none() && earlier.ends_at > state.time);
+    // The end of the class's exam leaves a student's exam on another day alone.
+    let is_separate =
+        |own: Exam| ended.is_some_and(|ended| !own.is_running && !own.overlaps(ended));
     for project in class.choose(state, chosen)? {
+        if get(state, project).is_some_and(is_separate) {
+            continue;
+        }
         let own = exam.map(|exam| for_student(state, project, exam, moved));
         changes.push((project, own.transpose()?));
     }
@@ -98,7 +107,7 @@ fn for_student(
         "is in an exam; plan the next one after its end"
     } else if !own.overlaps(exam) {
         "has an exam at another time; plan the next one after its end, or cancel it first with \
-         `cloudctl class exam --end`"
+         `cloudctl class exam CLASS STUDENT --end`"
     } else {
         let extra_ms = moved.map_or(0, |moved| own.ends_at.since_ms(moved.ends_at));
         let ends_at = TimestampMs(exam.ends_at.0.saturating_add(extra_ms));

@@ -13,6 +13,8 @@ use crate::compute::instance::admission::{self, Action};
 use crate::storage::{released, restore, upload};
 use crate::{Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource};
 
+/// A class remembers the places of this many withdrawn handouts.
+const WITHDRAWN_PATHS_MAX: usize = 100;
 /// The first attempts follow each other closely, because a VM's guest agent may still be starting.
 const RETRIES: Backoff = Backoff::Doubling {
     first_ms: 1_000,
@@ -68,6 +70,11 @@ pub struct RecordHandout {
 }
 
 impl Handout {
+    /// Returns its place in the servers, with a last slash.
+    pub fn path(&self) -> String {
+        format!("{}/{}/", self.folder.trim_end_matches('/'), self.name)
+    }
+
     pub fn is_for(&self, project: ProjectId) -> bool {
         self.recipients.is_empty() || self.recipients.contains(&project)
     }
@@ -154,6 +161,9 @@ pub(super) fn add(state: &mut State, mut class: Class, handout: &Handout) -> Res
 /// Ends a handout. The servers that have its files keep them.
 pub(super) fn withdraw(state: &mut State, mut class: Class, id: u64) {
     for handout in class.handouts.extract_if(.., |handout| handout.id == id) {
+        let paths = &mut class.withdrawn_paths;
+        paths.push(handout.path());
+        paths.drain(..paths.len().saturating_sub(WITHDRAWN_PATHS_MAX));
         released::note(
             state,
             class.parent,
@@ -215,14 +225,15 @@ pub(crate) fn note_rebuild(state: &mut State, rebuild: &crate::command::RebuildI
     }
 }
 
-/// Keeps the handouts from before a restored backup from replacing the student's work in it.
-pub(crate) fn note_restore(state: &mut State, instance: &Instance, backed_up_at: TimestampMs) {
+/// Keeps the handouts from before a restored backup from replacing the student's work in it. An undo
+/// gets no later ones either, because those belong to the work that is undone.
+pub(crate) fn note_restore(state: &mut State, instance: &Instance, backup: &crate::Backup) {
     if super::server(state, instance.project).is_none_or(|server| server.id != instance.id) {
         return;
     }
     let (older, newer): (Vec<_>, Vec<_>) = of_student(state, instance.project)
         .map(|handout| (handout.id, handout.created_at))
-        .partition(|(_, created_at)| *created_at < backed_up_at);
+        .partition(|(_, created_at)| backup.is_of_class || *created_at < backup.created_at);
     if older.is_empty() && newer.is_empty() {
         return;
     }

@@ -65,7 +65,9 @@ fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> R
     }
     let why = format!(
         "keeps {kept} replaced disks already, each for {REPLACED_DISK_DAYS} days; the teacher can \
-         reset it with --discard, or restore one with `cloudctl restore`, and both lose the present disk"
+         reset it with --discard, or restore one of the backups {} with `cloudctl restore`, and both lose the present disk",
+        Vec::from_iter(replaced_disks(state, project).map(|backup| backup.name.as_str()))
+            .join(", ")
     );
     Err(Refusal::blocked(
         Kind::Project,

@@ -156,7 +156,7 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
             }
         }
         if let Some(backup) = plan.root_backup() {
-            handout::note_restore(state, plan.instance, backup.created_at);
+            handout::note_restore(state, plan.instance, backup);
             if collection::awaits(state, plan.instance) {
                 collection::take(state, backup.project, backup.id);
             }

@@ -89,3 +89,15 @@ fn a_moved_exam_keeps_extra_time_and_covers_a_late_student() {
     cloud.lead(HOUR_MS);
     assert!(!exam::is_running(cloud.state(), late) && exam::is_running(cloud.state(), PROJECT));
 }
+
+#[test]
+fn the_end_of_the_class_s_exam_keeps_a_make_up_exam() {
+    let make_up = exam(DAY_MS, DAY_MS + HOUR_MS);
+    let mut cloud = term();
+    cloud.done(plan(0, HOUR_MS));
+    for own in [None, Some(make_up)] {
+        cloud.done(change(ClassEdit::SetExam([PROJECT].into(), own)));
+    }
+    cloud.done(change(ClassEdit::SetExam(BTreeSet::new(), None)));
+    assert_eq!(exam::get(cloud.state(), PROJECT), Some(make_up));
+}

@@ -53,6 +53,8 @@ fn undoing_keeps_the_work_since_the_reset_and_repeats_no_handout() {
     cloud.deliver(None);
     cloud.pass(1_000);
     let before_reset = reset(&mut cloud);
+    cloud.pass(1_000);
+    cloud.hand_out(2);
 
     cloud.done(Command::ResetSeat(
         PROJECT,

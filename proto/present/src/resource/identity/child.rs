@@ -497,12 +497,13 @@ mod test {
         };
         let children = [Child {
             team: "@red".into(),
+            currency: "EUR".into(),
             people: vec![invited, joined],
             ..Child::default()
         }];
         assert_eq!(
             spreadsheet(&children)[1].join("|"),
-            "|'@red|a@b; c@d|'=1+1|1 of 2|none||0.00|||"
+            "|'@red|a@b; c@d|'=1+1|1 of 2|none||0.00||EUR|"
         );
         assert_eq!(links(&children)[1..], [["a@b", "'=1+1", "'@red", "secret"]]);
     }

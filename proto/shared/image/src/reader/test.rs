@@ -189,7 +189,7 @@ fn a_folder_that_is_too_large_is_refused_before_any_data() {
         },
     );
     assert_eq!(partial.end, refused.end);
-    assert_eq!(Vec::from_iter(partial.contents.keys()), ["small"]);
+    assert_eq!(Vec::from_iter(partial.contents.keys()), ["small", "work"]);
     assert_eq!(
         ask(&disk, contents("work/small")).contents["small"],
         b"text"

@@ -133,12 +133,15 @@ fn work_outlasts_a_reset_a_host_that_is_down_and_the_end() -> Result<()> {
         Ok(())
     })?;
 
+    let results = &archive(cloud, "class download linux first")?["RESULTS.txt"];
+    ensure!(results.contains("its disk was replaced"), "{results}");
+
     await_output(cloud, "ada", "echo 44 | tee work/answer", "44")?;
     ctl(cloud, "class update linux --ends 2s --yes")?;
     cloud.until("the class has ended", || {
         let class = cloud.json(&["class", "show", "linux"])?;
         ensure!(
-            class["children"][0]["state"] == "CHILD_STATE_ENDED",
+            class["children"][0]["instances"][0]["state"] == "INSTANCE_STATE_STOPPED",
             "{class}"
         );
         Ok(())

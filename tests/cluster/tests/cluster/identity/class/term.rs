@@ -97,3 +97,40 @@ fn a_mistake_in_the_roster_loses_no_work() -> Result<()> {
     assert!(!teacher.ok("class status os")?.contains(ANN));
     Ok(())
 }
+
+#[test]
+#[ignore = "suite identity"]
+fn a_teacher_is_stopped_or_warned_before_harm() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    let refusal = |line: &str, text: &str| {
+        let done = teacher.run(line)?;
+        anyhow::ensure!(done.code != Some(0) && done.err.contains(text), "{done:?}");
+        Ok(())
+    };
+    teacher.ok("class hand-out os roster.csv")?;
+    teacher.ok("class withdraw os roster.csv")?;
+    refusal("class hand-out os roster.csv", "--replace")?;
+    teacher.ok("class hand-out os roster.csv --replace")?;
+
+    teacher.ok("class exam os --from 1h --until 1h")?;
+    refusal(
+        &format!("class exam os {ANN} --until 3h"),
+        "give its beginning",
+    )?;
+    teacher.ok(&format!("class exam os {ANN} --from 1h --until 2h"))?;
+
+    teacher.ok("class collect os work --at 1h --name first")?;
+    for (line, warning) in [
+        ("class reset os --discard --yes", "collection `first`"),
+        (&format!("class assistant os {BO}"), "is a student"),
+        ("class collect os work --at 90d", "deleted before"),
+    ] {
+        let done = teacher.run(line)?;
+        assert!(
+            done.code == Some(0) && done.err.contains(warning),
+            "{done:?}"
+        );
+    }
+    Ok(())
+}

@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use nube_e2e::web::{Login, Visitor};
 
+use nube_harness::Cloudctl;
+
 use super::{ADA, BOB, School, ctl, email, project};
 
 const ROSTER_BYTES_MAX: usize = 1 << 20;
@@ -53,10 +55,13 @@ impl School {
         self.browser()
             .click("label:has([name=confirmed]:not(:checked))")?;
         self.submit(&[], &email(2))?;
-        self.browser().wait_until(&format!(
-            "!document.body.innerText.includes('{}')",
-            email(BOB)
-        ))?;
+        self.browser().wait_for("main", "Kept until")?;
+        ensure!(
+            !self
+                .browser()
+                .text("[aria-label=Students]")?
+                .contains(&email(BOB))
+        );
         self.wait_for_badges("running", 2)
     }
 
@@ -71,12 +76,15 @@ impl School {
         self.change_whole_class("reset", &[("confirmed", "other")], "not the name")?;
         ensure!(in_guest("ls /")?.contains("homework"));
         self.submit(&[("confirmed", "linux")], "All were accepted")?;
+        self.cloud.until("the disk is replaced", || {
+            ensure!(!in_guest("ls /")?.contains("homework"));
+            Ok(())
+        })?;
         for (action, state) in [("stop", "stopped"), ("start", "running")] {
             self.change_whole_class(action, &[], "All were accepted")?;
             self.press(".heading .primary")?;
             self.wait_for_badges(state, 2)?;
         }
-        ensure!(!in_guest("ls /")?.contains("homework"));
         self.press("[formaction$='/delete']")?;
         self.submit(&[], "Nothing is selected")?;
         self.change_whole_class("delete", &[("confirmed", "linux")], "All were accepted")?;
