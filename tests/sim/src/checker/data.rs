@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_state::cluster::operation::Operation;
+use nube_state::command::PowerAction;
 use nube_state::identity::class;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::{loss, volume};
@@ -65,6 +66,10 @@ impl Data {
         self.displaced.extend(displaced);
         match command {
             Command::RebuildInstance(rebuild) => self.note_replacement(state, rebuild.instance),
+            // A restored cluster may know an instance by an older policy. Its tenant can still delete it.
+            Command::ChangeInstance(change) if change.action == PowerAction::Delete => {
+                self.unknown.remove(&Origin::Instance(change.instance));
+            }
             Command::ResetSeat(project, _) => self.note_reset(state, *project),
             Command::FinishBackup(id, _) => {
                 let operation = state.operations.get(id).filter(|operation| {
