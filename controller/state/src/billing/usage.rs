@@ -71,7 +71,8 @@ pub(crate) fn next_at(
     let last = newest(state, subject);
     let free_from = last.map_or(Some(instance.created_at), |run| run.end)?;
     // A run starts neither before the previous one has ended nor in a sealed month.
-    let opened_at = billable(state, subject, instance.project).map(|(since, _)| since);
+    let opened_at = crate::compute::timetable::billable_since(state, instance.project)
+        .filter(|_| matches!(subject, Subject::Instance(_) | Subject::Asleep(_)));
     let start = at
         .max(opened_at.unwrap_or(at))
         .max(free_from)

@@ -164,6 +164,13 @@ pub(crate) fn billable(state: &State, project: ProjectId) -> Option<(TimestampMs
     Some((open.since, open.period.until))
 }
 
+/// Returns the earliest time from which a wake that a host reports late can be billed. Before it,
+/// the hours of the project's class may have forbidden the instance to run.
+pub(crate) fn billable_since(state: &State, project: ProjectId) -> Option<TimestampMs> {
+    let opened_at = billable(state, project).map(|(since, _)| since);
+    opened_at.max(class::of_child(state, project)?.unbound_at)
+}
+
 /// Refuses to let an instance run outside its class's hours.
 pub(crate) fn check_open(state: &State, instance: &Instance) -> Result<(), Refusal> {
     if !is_closed(state, instance.project) {
@@ -276,7 +283,12 @@ fn put(state: &mut State, owner: &Owner, timetable: Option<Timetable>) {
             });
         }
         (Owner::Class(parent, name), hours) => {
-            if let Ok(class) = class::find(state, *parent, name) {
+            if let Ok(mut class) = class::find(state, *parent, name) {
+                let new_week = hours.as_ref().map(|new| &new.week);
+                let old_week = class.hours.as_ref().map(|old| &old.week);
+                if old_week.is_some_and(|old| old.is_binding) && old_week != new_week {
+                    class.unbound_at = Some(state.time);
+                }
                 class::store(state, class::Class { hours, ..class });
             }
         }

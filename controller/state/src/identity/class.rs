@@ -50,6 +50,9 @@ pub struct Class {
     /// Where withdrawn handouts have left files, in which students may have written.
     #[n(7)]
     pub withdrawn_paths: Vec<String>,
+    /// When binding hours were last replaced or removed.
+    #[n(8)]
+    pub unbound_at: Option<nube_types::TimestampMs>,
 }
 
 impl Record for Class {
@@ -179,6 +182,7 @@ pub fn find(state: &State, parent: ProjectId, name: &Name) -> Result<Class, Refu
         collections: Vec::new(),
         exam: None,
         withdrawn_paths: Vec::new(),
+        unbound_at: None,
     }))
 }
 
