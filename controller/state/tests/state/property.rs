@@ -237,7 +237,7 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 28] = [
+const CONSEQUENCES: [&str; 30] = [
     "backup.damaged",
     "backup.repaired",
     "backup.suspect",
@@ -248,6 +248,8 @@ const CONSEQUENCES: [&str; 28] = [
     "disk.found",
     "disk.missing",
     "disk.rolled_back",
+    "exam.begin",
+    "exam.end",
     "image.withdrawn",
     "instance.expire",
     "instance.restored",
