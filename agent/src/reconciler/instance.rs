@@ -285,7 +285,9 @@ impl LocalInstance {
         }
         self.accepted = desired.version;
         self.reboots.get_or_insert(desired.reboot_count);
-        if !matches!(desired.desire, Desire::Running(_)) {
+        // A new placement has not run yet, so it must not be reported as rebooting.
+        let is_new_placement = self.epoch < desired.version.epoch;
+        if is_new_placement || !matches!(desired.desire, Desire::Running(_)) {
             self.rebooting = false;
         }
         true

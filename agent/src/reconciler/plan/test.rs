@@ -655,6 +655,16 @@ proptest! {
 }
 
 #[test]
+fn a_rebuild_ends_a_reboot() {
+    for (epoch, is_rebooting) in [(1, true), (2, false)] {
+        let mut machine = machine(Phase::Fetched);
+        machine.rebooting = true;
+        assert!(machine.take(&desired(running(epoch), epoch, 2)));
+        assert_eq!(machine.rebooting, is_rebooting);
+    }
+}
+
+#[test]
 fn a_goal_is_kept_in_the_record_of_a_start() {
     let mut starting = machine(Phase::Starting(Goal {
         version: version(1, 3),

@@ -1,6 +1,6 @@
 //! Agents that send false reports (D7, E3).
 
-use nube_proto::agent::v1::{AgentMessage, agent_message};
+use nube_proto::agent::v1::{AgentMessage, ObservedInstance, agent_message};
 use nube_proto::v1::InstanceState;
 use nube_state::State;
 use nube_state::cluster::operation::moves;
@@ -45,8 +45,20 @@ impl World {
                 }
                 _ => {}
             }
+            self.note_claim(agent, seen);
         }
         message
+    }
+
+    /// A host that claims a later placement than it has disowns its own disk. No controller can tell
+    /// that from a true report to an old copy of the state.
+    fn note_claim(&mut self, agent: usize, seen: &ObservedInstance) {
+        let guests = &self.agents[agent].host.guests;
+        let guest = seen.instance_id.parse().ok().and_then(|id| guests.get(&id));
+        if let Some(guest) = guest.filter(|guest| guest.spec.epoch.0 < seen.placement_epoch) {
+            let data = &mut self.check.reference.data;
+            data.replace_below(guest.spec.instance, seen.placement_epoch);
+        }
     }
 }
 
@@ -61,7 +73,7 @@ fn elsewhere(state: &State, node: NodeId) -> impl Iterator<Item = InstanceId> + 
 
 #[cfg(test)]
 mod test {
-    use nube_proto::agent::v1::{ObservedInstance, Report};
+    use nube_proto::agent::v1::Report;
 
     use super::*;
     use crate::cut::Cut;

@@ -104,7 +104,8 @@ impl World {
         for DesiredVolume { spec, is_ready } in
             sim_agent.process.as_ref()?.storage.table.used_by(id)
         {
-            volumes.push((*is_ready)?.then_some(spec.id)?);
+            let can_be_opened = spec.is_ceph || sim_agent.host.disks.files.contains_key(&spec.id);
+            volumes.push(((*is_ready)? && can_be_opened).then_some(spec.id)?);
             root = root.or(spec.user.as_ref()?.slot.is_none().then_some(spec.id));
         }
         let guest = sim_agent.host.guests.get(&id);

@@ -115,6 +115,12 @@ impl Data {
         }
     }
 
+    /// Gives up the instance's own disks of earlier placements.
+    pub fn replace_below(&mut self, id: InstanceId, epoch: u32) {
+        let below = self.replaced_below.entry(Origin::Instance(id)).or_default();
+        *below = (*below).max(epoch.into());
+    }
+
     /// Of a recovery, nobody has asked to destroy anything.
     fn note_restore(&mut self, state: &State, operation: &Operation) {
         let job = operation.as_restore();
@@ -139,8 +145,7 @@ impl Data {
 
     fn note_replacement(&mut self, state: &State, id: InstanceId) {
         if let Some(instance) = state.instances.get(&id) {
-            let epoch = instance.epoch.0.into();
-            self.replaced_below.insert(Origin::Instance(id), epoch);
+            self.replace_below(id, instance.epoch.0);
             self.note_refills(volume::of_instance(state, id));
         }
     }

@@ -124,8 +124,9 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     if let Some(restored) = &mut instance.restored {
         restored.is_pending &= observed.state != InstanceState::Running;
     }
-    let has_run_from_own_disk =
-        observed.state == InstanceState::Running && volume::root_of(state, instance.id).is_none();
+    // An agent of 0.4.0 reports a rebuild during a reboot as running, before it has made the disk.
+    let has_run = observed.state == InstanceState::Running && observed.applied_generation > 0;
+    let has_run_from_own_disk = has_run && volume::root_of(state, instance.id).is_none();
     if has_run_from_own_disk && version::current(state) >= version::V4 {
         instance.own_disk.get_or_insert(OwnDisk::Made);
     }

@@ -6,7 +6,7 @@ use nube_state::cluster::{problem, version};
 use nube_state::command::{PowerAction, RecoverNode, StartRestore};
 use nube_state::storage::backup::Origin;
 use nube_state::storage::backup::protection::{self, DefaultSchedule};
-use nube_state::storage::loss::Presence;
+use nube_state::storage::loss::{OwnDisk, Presence};
 use nube_state::storage::restore::volume::StartVolumeRestore;
 use nube_state::storage::volume::Backend;
 use nube_state::{Command, HostFailurePolicy, InstanceState};
@@ -66,6 +66,21 @@ fn incidents(cloud: &Cloud) -> String {
     let own = problems.filter(|problem: &&problem::Problem| problem.audience == Some(PROJECT));
     own.map(|problem| format!("{}\n", problem.finding.cause))
         .collect()
+}
+
+#[test]
+fn a_disk_counts_as_made_only_once_its_placement_has_booted() {
+    let mut cloud = Cloud::new();
+    cloud.done(fixture::raise_version(4));
+    cloud.launch(VM, HOME, HostFailurePolicy::Keep);
+    cloud.done(fixture::settings::rebuild(VM, fixture::IMAGE, None));
+    let instance = cloud.instance(VM).clone();
+    for (applied, own_disk) in [(0, None), (instance.generation, Some(OwnDisk::Made))] {
+        let mut running = fixture::observed(VM, InstanceState::Running, applied);
+        running.epoch = instance.epoch;
+        cloud.report(HOME, vec![running], false);
+        assert_eq!(cloud.instance(VM).own_disk, own_disk);
+    }
 }
 
 #[test]
