@@ -6,7 +6,7 @@ use futures::FutureExt;
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::upload_blob_request::Message as Part;
 use nube_proto::v1::{
-    ApplyClassRequest, Blob, Child, Class, ClassChangeKind, ClassPlan, ClassSpec,
+    ApplyClassRequest, Blob, Child, Class, ClassChange, ClassChangeKind, ClassPlan, ClassSpec,
     CloseProjectRequest, GetClassRequest, GetProjectContentsRequest, HandOutRequest,
     ListChildrenRequest, Operation, UploadBlobRequest,
 };
@@ -98,13 +98,16 @@ pub fn too_large_to_hand_out() -> Error {
     Error::usage(text).hint("split it, or put it into the template")
 }
 
-/// Returns the names of the children that the plan deletes.
+/// Returns the names of the children that the plan deletes, at once or after their grace time.
 pub fn deletions(plan: &ClassPlan) -> Vec<String> {
-    let deleted = plan
-        .changes
-        .iter()
-        .filter(|change| change.kind() == ClassChangeKind::Delete);
-    deleted.map(|change| change.project_name.clone()).collect()
+    names_of_leaving(plan, |_| true)
+}
+
+fn names_of_leaving(plan: &ClassPlan, is_wanted: fn(&ClassChange) -> bool) -> Vec<String> {
+    let changes = plan.changes.iter();
+    let leaving =
+        changes.filter(|change| change.kind() == ClassChangeKind::Delete && is_wanted(change));
+    leaving.map(|change| change.project_name.clone()).collect()
 }
 
 /// Changes the class until it matches its roster, and calls `progress` with what is left after each
@@ -112,7 +115,7 @@ pub fn deletions(plan: &ClassPlan) -> Vec<String> {
 pub async fn apply(
     client: &Client,
     spec: &ClassSpec,
-    confirmed_deletions: &[String],
+    confirmed: &ClassPlan,
     mut progress: impl FnMut(&ClassPlan),
 ) -> Result<ClassPlan> {
     let client = client.slow(ATTEMPT_MAX);
@@ -123,7 +126,8 @@ pub async fn apply(
             // Each step is a mutation of its own, so the client's fixed id cannot serve.
             request_id: uuid::Uuid::new_v4().to_string(),
             spec: Some(spec.clone()),
-            confirmed_deletions: confirmed_deletions.to_vec(),
+            confirmed_deletions: names_of_leaving(confirmed, |change| change.kept_until_ms == 0),
+            confirmed_removals: names_of_leaving(confirmed, |change| change.kept_until_ms > 0),
         };
         let plan = client.call("create class", request).await?;
         progress(&plan);

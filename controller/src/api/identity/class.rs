@@ -108,9 +108,7 @@ fn check_replaces_nothing(state: &State, class: &Class, handout: &Handout) -> Re
     let mut places = earlier
         .map(Handout::path)
         .chain(class.withdrawn_paths.iter().cloned());
-    let path = handout.path();
-    let Some(place) = places.find(|place| place.starts_with(&path) || path.starts_with(place))
-    else {
+    let Some(place) = places.find(|place| handout.overlaps(place)) else {
         return Ok(());
     };
     let text = format!(

@@ -122,7 +122,6 @@ pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
                 .get(&project)
                 .map(|coursework| &coursework.reset_problem),
         ),
-        undo_until_ms: reset::previous_disk(state, project)
-            .map_or(0, |backup| reset::kept_until(backup).0),
+        undo_until_ms: reset::previous_disk(state, project).map_or(0, |disk| disk.kept_until().0),
     }
 }

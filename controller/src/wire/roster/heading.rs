@@ -23,10 +23,12 @@ pub(super) enum Heading {
     Team,
     /// Groups are the teams unless another column names teams.
     Group,
+    /// A learning platform lists its staff with the students.
+    Role,
 }
 
 /// The spellings are in lower case, without accents, spaces and punctuation.
-const SPELLINGS: [(Heading, &str); 6] = [
+const SPELLINGS: [(Heading, &str); 7] = [
     (
         Heading::Email,
         "email emails mail emailaddress emailaddresses studentemail emailadresse mailadresse \
@@ -61,6 +63,10 @@ const SPELLINGS: [(Heading, &str); 6] = [
         "group groups groupname groupnumber groupno projectgroup labgroup gruppe gruppen groupe \
          groupes grupo grupos gruppo gruppi groep groepen grupp grupper grupa grupy ryhma skupina \
          группа 小组",
+    ),
+    (
+        Heading::Role,
+        "role roles courserole rolle rollen rollestatus rol ruolo rola роль",
     ),
 ];
 

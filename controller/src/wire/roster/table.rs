@@ -1,6 +1,6 @@
 //! A roster with a header, and one person in each row below it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_types::email;
 
@@ -70,6 +70,7 @@ pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> R
         let note = "people share a server if they have the same value in the column";
         people.note(note, header.record.number, header.record.field(team_column));
     }
+    note_other_roles(&header, &body, people);
     for record in body {
         let address = record.field(Some(email_column));
         if is_gradebook_row(record) {
@@ -100,18 +101,42 @@ pub(super) fn read(header: Header, records: &[Record], people: &mut People) -> R
                 );
             }
         }
-        let mut fields = record.fields.values();
-        if let Some(other) =
-            fields.find(|field| field.contains('@') && !field.eq_ignore_ascii_case(address))
-        {
-            people.note(
-                "addresses in other columns were ignored",
-                record.number,
-                other,
-            );
-        }
+        note_other_address(record, address, people);
     }
     Ok(())
+}
+
+fn note_other_address(record: &Record, address: &str, people: &mut People) {
+    let mut fields = record.fields.values();
+    if let Some(other) =
+        fields.find(|field| field.contains('@') && !field.eq_ignore_ascii_case(address))
+    {
+        people.note(
+            "addresses in other columns were ignored",
+            record.number,
+            other,
+        );
+    }
+}
+
+/// Notes the people whose role is not the most common one, which is taken for the students'.
+fn note_other_roles(header: &Header, body: &[&Record], people: &mut People) {
+    let column = header.column(Heading::Role);
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for record in body {
+        *counts.entry(record.field(column)).or_default() += 1;
+    }
+    let usual = counts
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map(|(role, _)| role);
+    for record in body
+        .iter()
+        .filter(|record| Some(record.field(column)) != usual)
+    {
+        let note = "people with another role get a server too, unless you remove their rows";
+        people.note(note, record.number, record.field(column));
+    }
 }
 
 /// Returns the column headed `Email`, or else the one that holds addresses.

@@ -137,6 +137,10 @@ fn whatever_is_left_out_gets_a_note() {
         ("Email,Tutor\na@b,c@d", "ignored: `c@d` in row 2"),
         ("Ask t@u\nEmail\na@b", "skipped: `Ask t@u` in row 1"),
         ("a@b, bo.x.org", "name: `bo.x.org` in row 1"),
+        (
+            "Email,Role\na@b,S\nc@d,Tutor\ne@f,S",
+            "rows: `Tutor` in row 3",
+        ),
         (CLEAN, "column: `Team` in row 1"),
     ] {
         let notes = parse(file.as_bytes()).expect("a roster").notes.concat();

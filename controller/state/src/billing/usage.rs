@@ -229,7 +229,7 @@ fn billable(
     project: ProjectId,
 ) -> Option<(TimestampMs, TimestampMs)> {
     let is_compute = matches!(subject, Subject::Instance(_) | Subject::Asleep(_));
-    crate::compute::timetable::billable(state, project).filter(|_| is_compute)
+    crate::compute::timetable::billable_window(state, project).filter(|_| is_compute)
 }
 
 /// Returns `end`, or the end of the lesson in which the run lies if that is earlier.

@@ -303,9 +303,11 @@ pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, pro
     match operation.work {
         Work::Move(_) => moves::abort(state, operation, status, problem),
         Work::Backup(_) => job::abort(state, &operation, status, problem),
-        Work::Task(_) | Work::Restore(_) | Work::Closure(_) => {
-            end(state, operation, status, problem)
+        Work::Restore(_) => {
+            crate::identity::class::reset::note_aborted_restore(state, &operation, problem);
+            end(state, operation, status, problem);
         }
+        Work::Task(_) | Work::Closure(_) => end(state, operation, status, problem),
     }
 }
 

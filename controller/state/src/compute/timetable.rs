@@ -159,7 +159,10 @@ pub fn is_closed(state: &State, project: ProjectId) -> bool {
 
 /// Returns the beginning and the end of the time for which the project's instances may be billed, if
 /// its class limits that. It holds even if the entry that closes the class comes late.
-pub(crate) fn billable(state: &State, project: ProjectId) -> Option<(TimestampMs, TimestampMs)> {
+pub(crate) fn billable_window(
+    state: &State,
+    project: ProjectId,
+) -> Option<(TimestampMs, TimestampMs)> {
     let open = binding(state, project).filter(|timetable| timetable.period.is_open)?;
     Some((open.since, open.period.until))
 }
@@ -167,8 +170,8 @@ pub(crate) fn billable(state: &State, project: ProjectId) -> Option<(TimestampMs
 /// Returns the earliest time from which a wake that a host reports late can be billed. Before it,
 /// the hours of the project's class may have forbidden the instance to run.
 pub(crate) fn billable_since(state: &State, project: ProjectId) -> Option<TimestampMs> {
-    let opened_at = billable(state, project).map(|(since, _)| since);
-    opened_at.max(class::of_child(state, project)?.unbound_at)
+    let opened_at = billable_window(state, project).map(|(since, _)| since);
+    opened_at.max(class::of_child(state, project)?.binding_changed_at)
 }
 
 /// Refuses to let an instance run outside its class's hours.
@@ -287,7 +290,7 @@ fn put(state: &mut State, owner: &Owner, timetable: Option<Timetable>) {
                 let new_week = hours.as_ref().map(|new| &new.week);
                 let old_week = class.hours.as_ref().map(|old| &old.week);
                 if old_week.is_some_and(|old| old.is_binding) && old_week != new_week {
-                    class.unbound_at = Some(state.time);
+                    class.binding_changed_at = Some(state.time);
                 }
                 class::store(state, class::Class { hours, ..class });
             }
@@ -329,7 +332,7 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
     for instance in Vec::from_iter(affected.cloned()) {
         // A limit or an end has told the project already why its instances do not run.
         if !budget::is_halted(state, instance.project)
-            && let Err(refusal) = follow(state, &instance, period)
+            && let Err(refusal) = apply_period(state, &instance, period)
         {
             let name = format!("timetable of {}", instance.name);
             problem::record_incident(state, instance.project, name, refusal.to_string());
@@ -338,7 +341,11 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
 }
 
 /// Starts or wakes the instance, or puts it to sleep.
-fn follow(state: &mut State, instance: &Instance, period: Period) -> Result<(), Refusal> {
+fn apply_period(state: &mut State, instance: &Instance, period: Period) -> Result<(), Refusal> {
+    if instance.is_held_asleep() && class::collection::is_being_collected(state, instance) {
+        sleep::hold::set_awake_afterwards(state, instance.clone(), period.is_open);
+        return Ok(());
+    }
     if period.is_open {
         let start = ChangeInstance {
             project: instance.project,

@@ -1,5 +1,5 @@
-//! What a class has beside its seats. Both records appear at their first use, and end with the
-//! students' projects.
+//! [`Class`] holds a class's settings, and [`Coursework`] each student's results. Both records appear
+//! at their first use, and end with the students' projects.
 
 pub mod assistant;
 pub mod collection;
@@ -15,7 +15,7 @@ use nube_types::{BackupId, InstanceId, Name, OperationId, ProjectId};
 use self::collection::{Collection, Submission};
 use self::exam::Exam;
 use self::handout::{Delivery, Handout};
-use self::reset::Replacement;
+use self::reset::{ReplacedDisk, Replacement};
 use crate::billing::account;
 use crate::cluster::event::Note;
 use crate::compute::timetable::Timetable;
@@ -52,7 +52,7 @@ pub struct Class {
     pub withdrawn_paths: Vec<String>,
     /// When binding hours were last replaced or removed.
     #[n(8)]
-    pub unbound_at: Option<nube_types::TimestampMs>,
+    pub binding_changed_at: Option<nube_types::TimestampMs>,
 }
 
 impl Record for Class {
@@ -76,9 +76,9 @@ pub struct Coursework {
     /// The result of each collection that has begun, by the collection's id.
     #[n(3)]
     pub submissions: BTreeMap<u64, Submission>,
-    /// The backups of the disks that resets have replaced, oldest first.
+    /// The oldest comes first.
     #[n(4)]
-    pub replaced_disks: Vec<BackupId>,
+    pub replaced_disks: Vec<ReplacedDisk>,
     /// The cause, if the last reset has failed.
     #[n(5)]
     pub reset_problem: String,
@@ -125,7 +125,7 @@ pub enum ClassEdit {
     Collect(#[n(0)] Collection),
     #[n(5)]
     DeleteCollection(#[n(0)] u64),
-    /// An empty set of children stands for all. Without an exam, theirs ends.
+    /// An empty set of children stands for all. `None` ends the chosen students' exam.
     #[n(6)]
     SetExam(#[n(0)] BTreeSet<ProjectId>, #[n(1)] Option<Exam>),
 }
@@ -182,7 +182,7 @@ pub fn find(state: &State, parent: ProjectId, name: &Name) -> Result<Class, Refu
         collections: Vec::new(),
         exam: None,
         withdrawn_paths: Vec::new(),
-        unbound_at: None,
+        binding_changed_at: None,
     }))
 }
 

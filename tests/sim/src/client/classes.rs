@@ -88,7 +88,7 @@ fn timetable(random: &mut StdRng, state: &State, owner: Owner) -> Command {
 
 fn replacement(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Replacement> {
     Some(match reset::previous_disk(state, project) {
-        Some(backup) if random.random() => Replacement::Backup(backup.id),
+        Some(disk) if random.random() => Replacement::Backup(disk.backup),
         _ => Replacement::Template(class::server(state, project)?.image, Vec::new().into()),
     })
 }

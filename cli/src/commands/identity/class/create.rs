@@ -57,7 +57,7 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
         confirm::ask(args.confirm, &loss, &name)?;
     }
     if !plan.changes.is_empty() {
-        apply(client, &spec, &plan, &deletions).await?;
+        apply(client, &spec, &plan).await?;
     }
     if plan.needs_links {
         let path = args
@@ -73,12 +73,7 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
     Ok(())
 }
 
-async fn apply(
-    client: &Client,
-    spec: &ClassSpec,
-    plan: &ClassPlan,
-    deletions: &[String],
-) -> Result<()> {
+async fn apply(client: &Client, spec: &ClassSpec, plan: &ClassPlan) -> Result<()> {
     let total = plan.changes.len();
     let progress = Progress::new();
     let track = progress.track(&spec.name);
@@ -91,7 +86,7 @@ async fn apply(
             track.done(&format!("{done} of {}", plural(total, "change")));
         }
     };
-    let applied = class::apply(client, spec, deletions, report).await;
+    let applied = class::apply(client, spec, plan, report).await;
     applied.map_err(|error| error.detail("what was made stays, and the same command continues"))?;
     Ok(())
 }

@@ -1,10 +1,12 @@
 //! Carries out the first steps of a class's plan.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use nube_proto::v1;
 use nube_state::command::CloseProject;
-use nube_state::identity::child::{self, CreateChild};
+use nube_state::identity::child::seat::Attendee;
+use nube_state::identity::child::{self, Child, CreateChild};
 use nube_state::identity::invitation::Invite;
 use nube_state::identity::project::closure;
 use nube_state::site::mail;
@@ -37,7 +39,7 @@ pub async fn run(
     change: &Change<v1::ApplyClassRequest>,
     plan: &mut Plan,
 ) -> Result<(), Status> {
-    check_confirmed(plan, &change.confirmed_deletions)?;
+    check_confirmed(&plan.steps, change)?;
     change.end_dry_run()?;
     let run = Run {
         context,
@@ -64,14 +66,20 @@ pub async fn run(
     Ok(())
 }
 
-/// Refuses a plan that deletes a child whose name the caller has not confirmed.
-fn check_confirmed(plan: &Plan, confirmed: &[String]) -> Result<(), Status> {
-    let confirmed = std::collections::BTreeSet::from_iter(confirmed.iter().map(String::as_str));
-    let mut deletions = plan
-        .steps
-        .iter()
-        .filter(|step| matches!(step.action, Action::Delete(_) | Action::Remove(..)));
-    let Some(step) = deletions.find(|step| !confirmed.contains(step.name.as_str())) else {
+/// Refuses a plan that deletes or removes a child without the caller's confirmation. Each call plans
+/// again, so a lack of room can turn a confirmed removal into a deletion.
+fn check_confirmed(steps: &VecDeque<Step>, request: &v1::ApplyClassRequest) -> Result<(), Status> {
+    let deletions = BTreeSet::from_iter(request.confirmed_deletions.iter().map(String::as_str));
+    let removals = BTreeSet::from_iter(request.confirmed_removals.iter().map(String::as_str));
+    let unconfirmed = steps.iter().find(|step| {
+        let name = step.name.as_str();
+        match step.action {
+            Action::Delete(_) => !deletions.contains(name),
+            Action::Remove(..) => !deletions.contains(name) && !removals.contains(name),
+            Action::Add(_) | Action::Update { .. } => false,
+        }
+    });
+    let Some(step) = unconfirmed else {
         return Ok(());
     };
     let text = format!(
@@ -110,6 +118,7 @@ impl Run<'_> {
                     .map(drop);
             }
             Action::Update { project, seating } => {
+                self.list_in_new_teams(plan, step).await?;
                 let people = step.seat.people.clone();
                 let command = match seating {
                     Seating::Same => None,
@@ -140,6 +149,30 @@ impl Run<'_> {
         if step.needs_instance {
             let launch = self.change.aside();
             control::launch(self.context, self.permit, &launch, project, &step.seat).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds those who leave in this step to the teams that later steps would give them.
+    async fn list_in_new_teams(&self, plan: &Plan, step: &Step) -> Result<(), Status> {
+        for later in &plan.steps {
+            let Action::Update { project, .. } = later.action else {
+                continue;
+            };
+            let wanted = later.seat.people.iter();
+            let arriving =
+                Vec::from_iter(wanted.filter(|person| step.leaving.contains(&person.email)));
+            if arriving.is_empty() {
+                continue;
+            }
+            let add = |state: &State| {
+                let listed = child::get(state, project).map_or(&[][..], Child::people);
+                let is_new =
+                    |person: &&Attendee| listed.iter().all(|old| old.email != person.email);
+                let people = listed.iter().chain(arriving.iter().copied().filter(is_new));
+                Command::SetSeatPeople(project, people.cloned().collect())
+            };
+            self.commit(add).await?;
         }
         Ok(())
     }
@@ -176,5 +209,42 @@ impl Run<'_> {
             })
         };
         self.commit(close).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_types::{ImageId, TimestampMs};
+
+    use super::*;
+
+    #[test]
+    fn a_confirmed_removal_does_not_confirm_a_deletion() {
+        let name = crate::wire::field::name("name", "ann").expect("a name");
+        let request = v1::ApplyClassRequest {
+            confirmed_removals: vec![name.to_string()],
+            ..Default::default()
+        };
+        for (action, refusal) in [
+            (Action::Remove(ProjectId(1), TimestampMs(1)), None),
+            (Action::Delete(ProjectId(1)), Some(Code::FailedPrecondition)),
+        ] {
+            let step = Step {
+                action,
+                name: name.clone(),
+                seat: child::seat::Seat {
+                    class: name.clone(),
+                    team: String::new(),
+                    people: Vec::new(),
+                    image: ImageId(1),
+                    instance_type: String::new(),
+                },
+                uninvited: Vec::new(),
+                needs_instance: false,
+                leaving: Vec::new(),
+            };
+            let checked = check_confirmed(&[step].into(), &request);
+            assert_eq!(checked.err().map(|status| status.code()), refusal);
+        }
     }
 }

@@ -63,7 +63,9 @@ pub async fn run(
                 }
             }
         }
-        ChildAction::UndoReset => vec![undo_reset(&state, child.project, change.since_ms)?],
+        ChildAction::UndoReset => {
+            Vec::from_iter(undo_reset(&state, child.project, change.since_ms)?)
+        }
         ChildAction::Unspecified => {
             return Err(status::invalid(
                 "action",
@@ -71,16 +73,7 @@ pub async fn run(
             ));
         }
     };
-    // No command is proposed unless all would be accepted.
-    let rehearsal = commands
-        .iter()
-        .try_fold(State::clone(&state), |before, command| {
-            if permit.cell_role.is_none() {
-                suspension::check(&before, permit.project, command)?;
-            }
-            apply::previewed(&before, command)
-        });
-    rehearsal.map_err(|refusal| status::from_refusal(&refusal))?;
+    rehearse(&state, permit, &commands)?;
     change.end_dry_run()?;
     // The last command carries the request's id, so that a retry resets nothing twice.
     let Some((last, earlier)) = commands.split_last() else {
@@ -92,6 +85,19 @@ pub async fn run(
     mutate(context, change, permit, |_| Ok(last.clone()))
         .await
         .map(drop)
+}
+
+/// Refuses unless all commands would be accepted, so that none or all of them are proposed.
+fn rehearse(state: &State, permit: &Permit, commands: &[Command]) -> Result<(), Status> {
+    let rehearsal = commands.iter().try_fold(state.clone(), |before, command| {
+        if permit.cell_role.is_none() {
+            suspension::check(&before, permit.project, command)?;
+        }
+        apply::previewed(&before, command)
+    });
+    rehearsal
+        .map(drop)
+        .map_err(|refusal| status::from_refusal(&refusal))
 }
 
 fn warn_of_deadline(state: &State, project: ProjectId) {
@@ -106,17 +112,29 @@ fn warn_of_deadline(state: &State, project: ProjectId) {
     }
 }
 
-fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Command, Status> {
-    let mut disks = class::reset::replaced_disks(state, project);
-    let (backup, text) = match since_ms {
-        0 => (disks.last(), "no earlier disk of this server is kept"),
-        _ => (
-            disks.find(|backup| backup.created_at.0 >= since_ms),
-            "no reset since then has kept a disk of this server",
-        ),
+/// Returns no command for a server that was not reset since the given time, so that a whole class can
+/// return to it.
+fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Option<Command>, Status> {
+    let mut disks = class::reset::replaced_disks(state, project).map(|(disk, _)| disk);
+    let disk = match since_ms {
+        0 => disks.last(),
+        _ => disks.find(|disk| disk.replaced_at.0 >= since_ms),
     };
-    let backup = backup.ok_or_else(|| status::precondition("NOTHING_TO_UNDO", text.to_owned()))?;
-    Ok(Command::ResetSeat(project, Replacement::Backup(backup.id)))
+    if let Some(disk) = disk {
+        return Ok(Some(Command::ResetSeat(
+            project,
+            Replacement::Backup(disk.backup),
+        )));
+    }
+    if since_ms == 0 {
+        let text = "no earlier disk of this server is kept".to_owned();
+        return Err(status::precondition("NOTHING_TO_UNDO", text));
+    }
+    crate::api::warning::add(format!(
+        "{} stays as it is, because no reset since then has kept a disk of it",
+        nube_state::billing::account::project_name(state, project)
+    ));
+    Ok(None)
 }
 
 fn seat(child: &Child) -> Result<&Seat, Status> {

@@ -66,12 +66,13 @@ pub struct Step {
     pub uninvited: Vec<String>,
     pub needs_instance: bool,
     /// The addresses that lose their access to a child that stays.
-    leaving: Vec<String>,
+    pub leaving: Vec<String>,
 }
 
 pub struct Plan {
     pub spec: Spec,
-    /// Deletions come first, because they make room.
+    /// Deletions come first, because they make room. New seats follow, because a student who changes
+    /// teams keeps their login only if the new team lists them before the old one drops them.
     pub steps: VecDeque<Step>,
     highest_cost: Nanos,
     currency: String,
@@ -134,6 +135,14 @@ impl Plan {
         };
         let removed = plan.compare(&state)?;
         plan.make_room(context, &state, removed)?;
+        plan.steps
+            .make_contiguous()
+            .sort_by_key(|step| match step.action {
+                Action::Delete(_) => 0,
+                Action::Add(_) => 1,
+                Action::Update { .. } => 2,
+                Action::Remove(..) => 3,
+            });
         if plan.spec.invites {
             check_console(context, &state)?;
         }

@@ -69,12 +69,12 @@ fn students(state: &State, class: &Class, collection: &Collection) -> Vec<Studen
             name = format!("{name} ({})", child.project);
         }
         let replaced = class::reset::replaced_disks(state, child.project)
-            .filter(|disk| disk.created_at < collection.deadline);
-        let reset_note = replaced.last().map(|disk| {
+            .filter(|(disk, _)| disk.replaced_at < collection.deadline);
+        let reset_note = replaced.last().map(|(disk, backup)| {
             format!(
                 "its disk was replaced at {}; backup {} has the one before",
-                time(disk.created_at.0),
-                disk.name
+                time(disk.replaced_at.0),
+                backup.name
             )
         });
         students.push(Student {

@@ -188,7 +188,8 @@ impl Condition {
             Self::OutsideHours => crate::compute::timetable::check_open(state, instance).err(),
             Self::Collecting => {
                 let why = "is paused while its class collects the work; try again in a few minutes";
-                crate::identity::class::collection::awaits(state, instance).then(|| conflict(why))
+                crate::identity::class::collection::is_being_collected(state, instance)
+                    .then(|| conflict(why))
             }
             Self::Asleep => instance.is_billed_asleep().then(|| Refusal::WrongState {
                 name: instance.name.clone(),

@@ -60,7 +60,7 @@ pub struct Sleep {
     /// When an entry last arrived late, so that more may follow.
     #[n(5)]
     late_at: Option<TimestampMs>,
-    /// A hard limit holds the instance asleep. This is the request that follows its release.
+    /// A limit, class hours or a collection holds the instance asleep. This is the request that follows its release.
     #[n(6)]
     after_hold: Option<Request>,
     /// The sum of its finished wakes during that hold. It is `None` until it has slept in the hold.

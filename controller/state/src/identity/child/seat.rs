@@ -7,10 +7,11 @@ use super::Child;
 use super::end::Phase;
 use crate::billing::budget;
 use crate::cluster::event::Note;
+use crate::cluster::version;
 use crate::identity::invitation;
-use crate::identity::principal;
+use crate::identity::principal::{self, SetRole};
 use crate::table::Record;
-use crate::{Outcome, Refusal, State};
+use crate::{AccessRole, Outcome, Refusal, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Seat {
@@ -158,9 +159,38 @@ fn end_access(state: &mut State, project: ProjectId, email: &str) -> Result<(), 
         invitation::close(state, key)?;
     }
     for member in Vec::from_iter(accounts(state, project, email)) {
+        follow_to_new_team(state, member, project, email);
         principal::expel(state, member, project);
     }
     Ok(())
+}
+
+/// Gives a member who changes teams the role in the new one, so that the account stays. An identity
+/// provider keeps its people's logins itself, and may let them choose their address.
+fn follow_to_new_team(state: &mut State, member: PrincipalId, left: ProjectId, email: &str) {
+    let has_provider = state
+        .people
+        .get(&member)
+        .is_some_and(|person| person.identity.is_some());
+    if has_provider || version::current(state) < version::V4 {
+        return;
+    }
+    let class_of = |project| {
+        let child = super::get(state, project)?;
+        Some((child.parent, &child.seat.as_ref()?.class))
+    };
+    let joined = of_address(state, email).find(|project| class_of(*project) == class_of(left));
+    let Some(joined) = joined.filter(|joined| accounts(state, *joined, email).next().is_none())
+    else {
+        return;
+    };
+    let role = SetRole {
+        principal: member,
+        project: Some(joined),
+        role: Some(AccessRole::Member),
+    };
+    // Only the limit of roles refuses this, and the member then has the invitation.
+    let _ = principal::bind(state, &role);
 }
 
 pub(crate) fn note(state: &State, project: ProjectId, people: Vec<Attendee>) -> Note {

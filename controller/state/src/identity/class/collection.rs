@@ -22,7 +22,7 @@ use crate::{Instance, Outcome, Refusal, State, resource};
 
 const RETRY_MS: u64 = 10_000;
 /// A server whose host answers is released after this time, even if no backup has succeeded.
-const ATTEMPTS_MS: u64 = 10 * 60_000;
+const RETRY_WINDOW_MS: u64 = 10 * 60_000;
 /// A collection waits this long for a host that is down.
 const HOST_WAIT_MS: u64 = 24 * 3_600_000;
 /// A deadline that lies further ahead is taken for a mistyped year.
@@ -88,7 +88,7 @@ impl Coursework {
 }
 
 /// Returns whether the instance must stay as it is, because its work is not collected yet.
-pub fn awaits(state: &State, instance: &Instance) -> bool {
+pub fn is_being_collected(state: &State, instance: &Instance) -> bool {
     let coursework = state.coursework.get(&instance.project);
     coursework.is_some_and(|coursework| coursework.waiting().is_some())
         && super::server(state, instance.project).is_some_and(|server| server.id == instance.id)
@@ -208,7 +208,7 @@ pub(super) fn attempt(state: &mut State, project: ProjectId) {
     }
     // A disk that has not been used since its restore cannot be backed up, and need not be.
     if let Some(backup) = server.pending_backup() {
-        return take(state, project, backup);
+        return mark_collected(state, project, backup);
     }
     if !super::reset::has_data(state, &server) {
         return give_up(
@@ -222,22 +222,22 @@ pub(super) fn attempt(state: &mut State, project: ProjectId) {
         .get(&server.node)
         .is_some_and(|host| host.reachable)
     {
-        return fail(state, project, "its host does not answer");
+        return retry_or_give_up(state, project, "its host does not answer");
     }
     if let Err(refusal) = super::start_backup(state, &server, Purpose::Collection) {
-        fail(state, project, &refusal.to_string());
+        retry_or_give_up(state, project, &refusal.to_string());
     }
 }
 
 /// Plans the next attempt, unless the time for attempts is over.
-fn fail(state: &mut State, project: ProjectId, problem: &str) {
+fn retry_or_give_up(state: &mut State, project: ProjectId, problem: &str) {
     let Some((since, _)) = state.coursework.get(&project).and_then(Coursework::waiting) else {
         return;
     };
     let host = super::server(state, project).and_then(|server| state.nodes.get(&server.node));
     let waited_ms = state.time.since_ms(since);
     let has_tried_enough = host.is_some_and(|host| {
-        host.reachable && state.time.since_ms(since.max(host.reachable_since)) > ATTEMPTS_MS
+        host.reachable && state.time.since_ms(since.max(host.reachable_since)) > RETRY_WINDOW_MS
     });
     if has_tried_enough || waited_ms > HOST_WAIT_MS {
         return give_up(state, project, problem);
@@ -278,7 +278,7 @@ fn replace_waiting(state: &mut State, project: ProjectId, result: &Submission) {
 }
 
 /// Makes the backup the result of the project's waiting submissions.
-pub(crate) fn take(state: &mut State, project: ProjectId, backup: BackupId) {
+pub(crate) fn mark_collected(state: &mut State, project: ProjectId, backup: BackupId) {
     replace_waiting(state, project, &Submission::Collected(backup));
 }
 
@@ -290,8 +290,8 @@ pub(crate) fn is_needed(state: &State, backup: &crate::Backup) -> bool {
 
 pub(super) fn after_backup(state: &mut State, project: ProjectId, result: Result<BackupId, &str>) {
     match result {
-        Ok(backup) => take(state, project, backup),
-        Err(problem) => fail(state, project, problem),
+        Ok(backup) => mark_collected(state, project, backup),
+        Err(problem) => retry_or_give_up(state, project, problem),
     }
 }
 
@@ -305,7 +305,7 @@ pub(crate) fn needed_backups(coursework: &Coursework) -> BTreeSet<BackupId> {
             _ => None,
         });
     collected
-        .chain(coursework.replaced_disks.iter().copied())
+        .chain(coursework.replaced_disks.iter().map(|disk| disk.backup))
         .collect()
 }
 

@@ -26,7 +26,7 @@ pub struct Handout {
     /// The proposer generates the id.
     #[n(0)]
     pub id: u64,
-    /// The name of the file or folder, which is only shown.
+    /// The name of the archive's only top entry, as the client has stated it.
     #[n(1)]
     pub name: String,
     /// The folder of the servers into which the archive is unpacked.
@@ -75,6 +75,12 @@ impl Handout {
         format!("{}/{}/", self.folder.trim_end_matches('/'), self.name)
     }
 
+    /// Returns whether it may write to files at another handout's [path](Self::path).
+    pub fn overlaps(&self, other_path: &str) -> bool {
+        let path = self.path();
+        path.starts_with(other_path) || other_path.starts_with(&path)
+    }
+
     pub fn is_for(&self, project: ProjectId) -> bool {
         self.recipients.is_empty() || self.recipients.contains(&project)
     }
@@ -113,7 +119,17 @@ pub fn next(state: &State, project: ProjectId) -> Option<(&Instance, &Handout)> 
                 || state.time.since_ms(last.at) >= RETRIES.pause_ms(last.failures - 1)
         }
     };
-    let handout = of_student(state, project).find(is_due)?;
+    let has_arrived = |handout: &&Handout| {
+        delivery(state, server, handout).is_some_and(|last| last.failures == 0)
+    };
+    // A retry of an earlier handout would overwrite a later one, so that waits.
+    let is_first_at_its_place = |handout: &&Handout| {
+        let mut earlier = of_student(state, project).take_while(|other| other.id != handout.id);
+        earlier.all(|other| has_arrived(&other) || !handout.overlaps(&other.path()))
+    };
+    let handout = of_student(state, project)
+        .filter(is_due)
+        .find(is_first_at_its_place)?;
     let is_awake = (server.desired, server.state)
         == (DesiredState::Running, InstanceState::Running)
         && !server.is_asleep()

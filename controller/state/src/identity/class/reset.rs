@@ -18,7 +18,7 @@ use crate::identity::child;
 use crate::storage::backup::{self, protection};
 use crate::storage::loss::OwnDisk;
 use crate::storage::{restore, volume};
-use crate::{Backup, Instance, Kind, Outcome, Refusal, State};
+use crate::{Backup, Instance, Kind, Operation, Outcome, Refusal, State, reference};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Replacement {
@@ -29,30 +29,39 @@ pub enum Replacement {
     Backup(#[n(0)] BackupId),
 }
 
-/// Returns when the backup of a replaced disk is deleted.
-pub fn kept_until(backup: &Backup) -> TimestampMs {
-    TimestampMs(
-        backup
-            .created_at
-            .0
-            .saturating_add(REPLACED_DISK_DAYS * 86_400_000),
-    )
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct ReplacedDisk {
+    /// It is older than the reset if the server had not run since its restore.
+    #[n(0)]
+    pub backup: BackupId,
+    #[n(1)]
+    pub replaced_at: TimestampMs,
 }
 
-/// Returns the backups of the disks that resets of the project's server have replaced, oldest first.
-pub fn replaced_disks(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
+impl ReplacedDisk {
+    pub fn kept_until(self) -> TimestampMs {
+        let kept_ms = REPLACED_DISK_DAYS * 86_400_000;
+        TimestampMs(self.replaced_at.0.saturating_add(kept_ms))
+    }
+}
+
+/// Returns the disks that resets of the project's server have replaced, oldest first.
+pub fn replaced_disks(
+    state: &State,
+    project: ProjectId,
+) -> impl Iterator<Item = (ReplacedDisk, &Backup)> {
     let origin =
         super::server(state, project).map(|server| protection::root_disk(state, server.id));
     let coursework = state.coursework.get(&project).into_iter();
     coursework
         .flat_map(|coursework| &coursework.replaced_disks)
-        .filter_map(|id| state.backups.get(id))
-        .filter(move |backup| Some(backup.origin) == origin)
+        .filter_map(|disk| Some((*disk, state.backups.get(&disk.backup)?)))
+        .filter(move |(_, backup)| Some(backup.origin) == origin)
 }
 
-/// Returns the backup of the disk that the last reset has replaced.
-pub fn previous_disk(state: &State, project: ProjectId) -> Option<&Backup> {
-    replaced_disks(state, project).last()
+/// Returns the disk that the last reset has replaced.
+pub fn previous_disk(state: &State, project: ProjectId) -> Option<ReplacedDisk> {
+    replaced_disks(state, project).last().map(|(disk, _)| disk)
 }
 
 /// Refuses to keep one more disk than a student may have. The last place is for an undo.
@@ -66,7 +75,7 @@ fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> R
     let why = format!(
         "keeps {kept} replaced disks already, each for {REPLACED_DISK_DAYS} days; the teacher can \
          reset it with --discard, or restore one of the backups {} with `cloudctl restore`, and both lose the present disk",
-        Vec::from_iter(replaced_disks(state, project).map(|backup| backup.name.as_str()))
+        Vec::from_iter(replaced_disks(state, project).map(|(_, backup)| backup.name.as_str()))
             .join(", ")
     );
     Err(Refusal::blocked(
@@ -108,15 +117,19 @@ pub(crate) fn start(
     }
     let server = super::server(state, project).cloned();
     let server = server.ok_or_else(|| Refusal::blocked(Kind::Project, &name, "has no server"))?;
-    let equals_a_backup = server.pending_backup().is_some();
     state.atomically(|state| {
         super::update_coursework(state, project, |coursework| {
             coursework.reset_problem.clear()
         });
-        if equals_a_backup || !has_data(state, &server) {
+        if !has_data(state, &server) {
             return replace(state, project, server.id, &replacement);
         }
         check_room(state, project, &replacement)?;
+        // A disk that has not been used since its restore still equals that backup.
+        if let Some(backup) = server.pending_backup() {
+            keep(state, project, backup);
+            return replace(state, project, server.id, &replacement);
+        }
         // What would refuse the replacement later refuses the request now.
         replace(&mut state.clone(), project, server.id, &replacement)?;
         super::start_backup(state, &server, Purpose::Reset(server.id, replacement))?;
@@ -176,38 +189,66 @@ pub(super) fn after_backup(
             },
         );
     match replaced {
-        Ok(backup) => super::update_coursework(state, project, |coursework| {
-            coursework.replaced_disks.push(backup);
-        }),
-        Err(cause) => {
-            super::update_coursework(state, project, |coursework| {
-                coursework.reset_problem = bounded(&cause)
-            });
-            let name = format!("reset of {}", account::project_name(state, project));
-            let cause = format!("the server is unchanged, because {cause}");
-            problem::record_incident(state, child::payer(state, project), name, cause);
-        }
+        Ok(backup) => keep(state, project, backup),
+        Err(cause) => record_failure(state, project, &cause),
     }
 }
 
-/// Returns a replaced disk whose time is over.
-pub(super) fn expired(state: &State, coursework: &Coursework) -> Option<BackupId> {
-    let oldest = *coursework.replaced_disks.first()?;
-    let is_over = state
-        .backups
-        .get(&oldest)
-        .is_none_or(|backup| kept_until(backup) <= state.time);
-    (is_over && clock::unconfirmed_since(state).is_none()).then_some(oldest)
+fn keep(state: &mut State, project: ProjectId, backup: BackupId) {
+    let disk = ReplacedDisk {
+        backup,
+        replaced_at: state.time,
+    };
+    super::update_coursework(state, project, |coursework| {
+        coursework.replaced_disks.push(disk)
+    });
+}
+
+fn record_failure(state: &mut State, project: ProjectId, cause: &str) {
+    super::update_coursework(state, project, |coursework| {
+        coursework.reset_problem = bounded(cause)
+    });
+    let name = format!("reset of {}", account::project_name(state, project));
+    let cause = format!("the server is unchanged, because {cause}");
+    problem::record_incident(state, child::payer(state, project), name, cause);
+}
+
+/// Records the failure of an undo whose restore ends before it has replaced the disk.
+pub(crate) fn note_aborted_restore(state: &mut State, operation: &Operation, problem: &str) {
+    let waiting = operation.as_restore().filter(|job| job.to.is_none());
+    let backup = waiting.and_then(|job| job.backup);
+    if replaced_disks(state, operation.project).any(|(disk, _)| Some(disk.backup) == backup) {
+        let problem = if problem.is_empty() {
+            "it was cancelled"
+        } else {
+            problem
+        };
+        record_failure(
+            state,
+            operation.project,
+            &format!("the restore has ended: {problem}"),
+        );
+    }
+}
+
+/// Returns a replaced disk whose time is over. One that a restore still needs expires afterwards.
+pub(super) fn expired(state: &State, coursework: &Coursework) -> Option<ReplacedDisk> {
+    let is_unused = |disk: &ReplacedDisk| {
+        let backup = state.backups.get(&disk.backup);
+        backup.is_none_or(|backup| reference::check_unused(state, backup).is_ok())
+    };
+    let disks = coursework.replaced_disks.iter().copied();
+    let expired = disks
+        .filter(|disk| disk.kept_until() <= state.time)
+        .find(is_unused);
+    expired.filter(|_| clock::unconfirmed_since(state).is_none())
 }
 
 pub(super) fn expire(state: &mut State, project: ProjectId) {
-    if let Some(id) = state
-        .coursework
-        .get(&project)
-        .and_then(|coursework| expired(state, coursework))
-    {
+    let coursework = state.coursework.get(&project);
+    if let Some(disk) = coursework.and_then(|coursework| expired(state, coursework)) {
         state.coursework.update(&project, |coursework| {
-            coursework.replaced_disks.retain(|kept| *kept != id)
+            coursework.replaced_disks.retain(|kept| *kept != disk)
         });
         backup::delete_unneeded_of_class(state, project);
     }

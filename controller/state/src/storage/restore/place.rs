@@ -157,8 +157,8 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
         }
         if let Some(backup) = plan.root_backup() {
             handout::note_restore(state, plan.instance, backup);
-            if collection::awaits(state, plan.instance) {
-                collection::take(state, backup.project, backup.id);
+            if collection::is_being_collected(state, plan.instance) {
+                collection::mark_collected(state, backup.project, backup.id);
             }
         }
         state.notes.push(note(&plan));

@@ -89,6 +89,18 @@ fn a_failed_copy_is_repeated_after_a_pause_until_it_is_withdrawn() {
 }
 
 #[test]
+fn a_correction_waits_for_the_handout_that_it_replaces() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.hand_out(2);
+    cloud.deliver(Some("the guest agent does not answer"));
+    assert_eq!(cloud.due_handout(), None);
+    cloud.pass(1_000);
+    cloud.deliver(None);
+    assert_eq!(cloud.due_handout(), Some(2));
+}
+
+#[test]
 fn a_class_cannot_hand_out_another_project_s_file() {
     let mut cloud = term();
     cloud.done(fixture::upload(FILE, 2_048, false));

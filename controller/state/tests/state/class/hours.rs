@@ -79,3 +79,30 @@ fn an_instance_s_own_timetable_lets_it_be_woken_between_lessons() {
     cloud.settle();
     assert!(cloud.state().timetables.is_empty());
 }
+
+#[test]
+fn a_lesson_that_ends_or_begins_during_a_collection_takes_effect_after_it() {
+    for is_open in [false, true] {
+        let mut cloud = term();
+        let hours = (week(false), period(!is_open, MINUTE_MS));
+        cloud.done(Command::SetTimetable(class_owner(), Some(hours)));
+        if is_open {
+            cloud.done(Command::RequestSleep(PROJECT, VM, Request::Sleep));
+        }
+        cloud.done(super::collect(1, 0));
+        cloud.report_sleep(true);
+        cloud.pass(MINUTE_MS);
+        cloud.done(advance(class_owner(), MINUTE_MS, is_open, HOUR_MS));
+        cloud.finish_backup();
+        cloud.lead(1);
+        let request = cloud.instance(VM).sleep.as_ref().map(|sleep| sleep.request);
+        assert_eq!(
+            request,
+            Some(if is_open {
+                Request::Wake
+            } else {
+                Request::Sleep
+            })
+        );
+    }
+}

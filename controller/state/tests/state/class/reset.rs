@@ -17,7 +17,7 @@ fn to_template() -> Command {
 }
 
 fn previous_disk(cloud: &Cloud) -> Option<BackupId> {
-    reset::previous_disk(cloud.state(), PROJECT).map(|backup| backup.id)
+    reset::previous_disk(cloud.state(), PROJECT).map(|disk| disk.backup)
 }
 
 /// Returns the backup of the replaced disk, once the server runs with its new one.
@@ -82,8 +82,8 @@ fn no_replaced_disk_is_dropped_within_its_week() {
     assert!(cloud.state().backups.is_empty());
 }
 
-#[test]
-fn a_server_that_has_not_run_since_an_undo_is_collected() {
+/// Returns a stopped server that has not run since an undo, and the backup that its disk equals.
+fn undone() -> (Cloud, BackupId) {
     let mut cloud = term();
     let term_work = reset(&mut cloud);
     cloud.done(fixture::action(VM, PowerAction::Stop, false));
@@ -92,7 +92,54 @@ fn a_server_that_has_not_run_since_an_undo_is_collected() {
     cloud.finish_backup();
     cloud.finish_restore(VM, HOME);
     assert_eq!(cloud.instance(VM).pending_backup(), Some(term_work));
+    (cloud, term_work)
+}
 
+fn pass_days(cloud: &mut Cloud, days: u64) {
+    (0..days).for_each(|_| cloud.lead(DAY_MS));
+}
+
+#[test]
+fn a_reset_of_an_unused_restored_disk_keeps_it_for_another_week() {
+    let (mut cloud, term_work) = undone();
+    pass_days(&mut cloud, 6);
+    cloud.done(to_template());
+    cloud.settle();
+    pass_days(&mut cloud, 6);
+    assert_eq!(previous_disk(&cloud), Some(term_work));
+    pass_days(&mut cloud, 1);
+    assert!(cloud.state().backups.is_empty());
+}
+
+#[test]
+fn a_disk_that_a_restore_needs_expires_once_its_server_has_run() {
+    let (mut cloud, term_work) = undone();
+    pass_days(&mut cloud, 8);
+    assert!(cloud.state().backups.get(&term_work).is_some());
+    cloud.done(fixture::action(VM, PowerAction::Start, false));
+    cloud.settle();
+    cloud.lead(1);
+    assert!(cloud.state().backups.is_empty());
+}
+
+#[test]
+fn an_undo_whose_restore_fails_is_reported_as_failed() {
+    let mut cloud = term();
+    let term_work = reset(&mut cloud);
+    cloud.done(Command::ResetSeat(PROJECT, Replacement::Backup(term_work)));
+    cloud.finish_backup();
+    let restore = nube_state::storage::restore::of_instance(cloud.state(), VM).expect("it runs");
+    cloud.done(Command::FailOperation(
+        restore.id,
+        "a chunk is damaged".to_owned(),
+    ));
+    let coursework = cloud.state().coursework.get(&PROJECT).expect("a record");
+    assert!(coursework.reset_problem.contains("a chunk is damaged"));
+}
+
+#[test]
+fn a_server_that_has_not_run_since_an_undo_is_collected() {
+    let (mut cloud, term_work) = undone();
     cloud.done(super::collect(1, 0));
     let coursework = cloud.state().coursework.get(&PROJECT).expect("a record");
     assert_eq!(coursework.submissions[&1], Submission::Collected(term_work));

@@ -223,9 +223,6 @@ fn a_teacher_controls_the_teams_of_a_class_until_removed() -> Result<()> {
         &format!("Email,Team\n{ANN},Red\n{BO},Blue\n{CY},Blue\n"),
     )?;
     teacher.ok(CREATE)?;
-    // Bo's account ends with its only role, and the new team has sent an invitation.
-    bo.run(&list)?.refused(FORBIDDEN)?;
-    let bo = User::student(&cloud, "bo")?;
     assert!(bo.ok("whoami")?.contains("school.os-blue"));
     bo.run(&list)?.refused(NOT_FOUND)?;
     teacher.ok("class delete os blue --yes")?;

@@ -47,7 +47,7 @@ fn hold_a_lesson(world: &World, file: &str) -> Result<()> {
     world.ok("class withdraw linux roster.csv")?;
     world.ok("class delete-collection linux work --yes")?;
     world
-        .ok(&format!(
+        .admin(&format!(
             "--project {STUDENT} timetable set server Mon-Sun 0-24 --zone UTC"
         ))
         .map(drop)

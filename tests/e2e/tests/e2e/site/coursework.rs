@@ -189,3 +189,26 @@ fn a_server_sleeps_between_lessons_and_continues_in_the_next() -> Result<()> {
     );
     cloud.verify_bill()
 }
+
+#[test]
+#[ignore = "suite identity"]
+fn a_damaged_file_system_costs_only_its_student_s_work() -> Result<()> {
+    let cloud = &containers(1)?;
+    cloud.import("micro")?;
+    class::create(cloud, &["ada", "damaged"], "--image micro")?;
+    for student in ["ada", "damaged"] {
+        run(cloud, student, "mkdir work && echo 42 >work/answer && sync")?;
+    }
+    // The superblock stays, and the descriptors of the block groups behind it are lost.
+    let damage = "echo u >/proc/sysrq-trigger; sleep 1; \
+                  dd if=/dev/urandom of=/dev/vda bs=1k seek=2 count=62 conv=fsync";
+    run(cloud, "damaged", damage)?;
+    let files = archive(cloud, "class collect linux work --name first")?;
+    assert_eq!(answer(&files, "ada")?, "42");
+    let results = &files["RESULTS.txt"];
+    ensure!(
+        results.contains("incomplete: 1\ndamaged@example.com"),
+        "{results}"
+    );
+    Ok(())
+}

@@ -269,7 +269,7 @@ async fn submit(visit: Visit) -> Result<Done> {
     }
     // A launch may wait for its turn longer than the console waits for other calls.
     let client = visit.client.without_deadline();
-    calls::apply(&client, &spec, &calls::deletions(&plan), |_| ()).await?;
+    calls::apply(&client, &spec, &plan, |_| ()).await?;
     let notice = format!("The class has {}.", plural(plan.people as usize, "student"));
     Ok(Done::go(path(&spec.name, ""), notice))
 }

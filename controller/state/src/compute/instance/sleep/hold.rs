@@ -65,13 +65,20 @@ pub(crate) fn stay_asleep_afterwards(state: &mut State, project: ProjectId) {
     let held = state
         .instances_of(project, None)
         .filter(|instance| instance.is_held_asleep());
-    for mut instance in Vec::from_iter(held.cloned()) {
-        let after_hold = &mut instance.sleep.get_or_insert_default().after_hold;
-        if *after_hold == Some(Request::Wake) {
-            *after_hold = Some(Request::Sleep);
-        }
-        instance::store(state, instance);
+    for instance in Vec::from_iter(held.cloned()) {
+        set_awake_afterwards(state, instance, false);
     }
+}
+
+/// Decides whether a held instance wakes at its release.
+pub(crate) fn set_awake_afterwards(state: &mut State, mut instance: Instance, is_awake: bool) {
+    let after_hold = &mut instance.sleep.get_or_insert_default().after_hold;
+    if is_awake {
+        *after_hold = Some(Request::Wake);
+    } else if *after_hold == Some(Request::Wake) {
+        *after_hold = Some(Request::Sleep);
+    }
+    instance::store(state, instance);
 }
 
 fn due_step(state: &State, instance: &Instance) -> Option<Step> {
@@ -82,7 +89,9 @@ fn due_step(state: &State, instance: &Instance) -> Option<Step> {
     if super::is_limited(state, instance) {
         return enforcing_step(state, instance, sleep);
     }
-    match collection::awaits(state, instance).then(|| enforcing_step(state, instance, sleep)) {
+    match collection::is_being_collected(state, instance)
+        .then(|| enforcing_step(state, instance, sleep))
+    {
         None | Some(Some(Step::Stop)) => Some(Step::Release),
         Some(step) => step,
     }

@@ -134,7 +134,7 @@ pub(in crate::storage::backup) fn start_as(
     Ok(Outcome::Made(id.0))
 }
 
-/// Starts a backup of one disk that neither the project's limits nor its people can prevent.
+/// Starts a backup of one disk that ignores the project's budget and quota.
 pub(crate) fn start_for_class(
     state: &mut State,
     command: &StartBackup,

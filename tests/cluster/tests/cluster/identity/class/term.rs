@@ -122,6 +122,7 @@ fn a_teacher_is_stopped_or_warned_before_harm() -> Result<()> {
 
     teacher.ok("class collect os work --at 1h --name first")?;
     for (line, warning) in [
+        ("class reset os --undo --since 1h --yes", "stays as it is"),
         ("class reset os --discard --yes", "collection `first`"),
         (&format!("class assistant os {BO}"), "is a student"),
         ("class collect os work --at 90d", "deleted before"),
@@ -131,6 +132,26 @@ fn a_teacher_is_stopped_or_warned_before_harm() -> Result<()> {
             done.code == Some(0) && done.err.contains(warning),
             "{done:?}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_student_s_events_show_their_own_address_and_not_the_teacher_s() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    let ann = User::student(&cloud, "ann")?;
+    teacher.ok("class stop os")?;
+    ann.ok("start server")?;
+    let listed = ann.json("events")?;
+    let events = listed["events"].as_array().context("events")?;
+    for (action, has_source) in [("instance.stop", false), ("instance.start", true)] {
+        let event = events.iter().find(|event| event["action"] == action);
+        let source = event.context(action)?["source"]
+            .as_str()
+            .unwrap_or_default();
+        assert_eq!(!source.is_empty(), has_source, "{listed:#}");
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! An exam closes every way between a student's project and the outside. Bob sits none, and is the
 //! control.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +10,7 @@ use nube_e2e::{AT_ONCE, containers, resolver};
 use nube_harness::storage::text;
 use nube_harness::{Internet, run, within};
 
-use super::{ECHO, Site, WEB, connect, echoes, site_on};
+use super::{CLIENT_V6, ECHO, Site, WEB, connect, echoes, lan, site, site_on};
 
 struct Student<'a> {
     site: &'a Site<'a>,
@@ -158,4 +158,61 @@ fn an_exam_cuts_a_project_off_until_its_end() -> Result<()> {
             site.cloud.start().map(drop)
         },
     )
+}
+
+#[test]
+#[ignore = "suite network"]
+fn an_exam_closes_ipv6_a_public_address_and_the_lan() -> Result<()> {
+    site(|site| {
+        let lan = &site.lan;
+        lan::plug_in(site, &site.bridge, &format!("{lan}.100"))?;
+        site.ctl("uplink add-ipv6 2001:db8:1::/64")?;
+        site.ctl(&format!(
+            "uplink add-network lan {lan}.224/27 --interface eth0 --router {lan}.1"
+        ))?;
+        let options = "--image micro-container --instances 3 --addresses 1";
+        class::create(&site.cloud, &["ada"], options)?;
+        site.ctl(&format!("uplink grant lan {}", project("ada")))?;
+        let own = |line: &str| format!("--project {} {line}", project("ada"));
+        site.ctl(&own("subnet update default --public-ipv6"))?;
+        for range in ["0.0.0.0/0", "::/0"] {
+            site.ctl(&own(&format!(
+                "security-group add-rule default --protocol any --from {range}"
+            )))?;
+        }
+        for (guest, option) in [("web", "--public-address"), ("desk", "--network lan")] {
+            site.ctl(&own(&format!(
+                "launch micro-container --name {guest} --wait running {option}"
+            )))?;
+            site.ctl(&own(&format!(
+                "cp {} {guest}:/probe",
+                site.probe.path().display()
+            )))?;
+        }
+        let ways = [
+            ("web", "ipv6", CLIENT_V6.to_owned()),
+            ("web", "elastic_address", Internet::ADDRESS.to_string()),
+            ("desk", "private_ip", format!("{lan}.100")),
+        ];
+        let assert_ways = |are_open: bool| {
+            ways.iter().try_for_each(|(guest, field, peer)| {
+                let shown = site.json(&own(&format!("show {guest}")))?;
+                let ssh = (text(&shown, field)?.parse::<IpAddr>()?, 22).into();
+                within(&format!("{field} is open: {are_open}"), AT_ONCE * 2, || {
+                    let inbound = site.internet.run(|| connect(ssh));
+                    ensure!(inbound.is_ok() == are_open, "{inbound:?}");
+                    // The peer refuses the discard port, which proves that a packet has reached it.
+                    let outbound =
+                        site.ctl(&own(&format!("exec {guest} -- /probe connect {peer} 9")))?;
+                    ensure!((outbound.trim() == "refused") == are_open, "{outbound}");
+                    Ok(())
+                })
+            })
+        };
+        assert_ways(true)?;
+        site.ctl("class exam linux --until 1h")?;
+        assert_ways(false)?;
+        site.ctl("class exam linux --end")?;
+        assert_ways(true)
+    })
 }

@@ -9,7 +9,7 @@ use nube_harness::{PATIENCE, eventually, on_node, shell, within};
 use super::{ECHO, Site, WEB, connect, echoes, site};
 
 /// Makes the client a machine in the LAN of a switch.
-fn plug_in(site: &Site<'_>, bridge: &str, address: &str) -> Result<()> {
+pub(super) fn plug_in(site: &Site<'_>, bridge: &str, address: &str) -> Result<()> {
     shell(&format!(
         "ip link add desk up master {bridge} type veth peer name lan netns nube-internet-{}",
         std::process::id()

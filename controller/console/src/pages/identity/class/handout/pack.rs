@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Cursor, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nube_client::class::too_large_to_hand_out;
 use nube_client::error::{Context, Error, Result};
@@ -40,22 +40,35 @@ impl Archive {
         }
     }
 
-    /// Adds the contents of a ZIP file. Returns the names of its top entries.
-    fn add_zip(&mut self, file: &[u8]) -> Result<BTreeSet<PathBuf>> {
+    /// Adds the contents of a ZIP file, and returns the name of their top entry. Several entries go
+    /// into `folder`, because the server warns of overwritten answers by that one name.
+    fn add_zip(&mut self, file: &[u8], folder: &str) -> Result<String> {
         let damaged = |error: &dyn std::fmt::Display| {
             Error::usage(format!("The ZIP file cannot be read: {error}."))
         };
         let mut zip = zip::ZipArchive::new(Cursor::new(file)).map_err(|error| damaged(&error))?;
-        let mut tops = BTreeSet::new();
+        let mut paths = Vec::new();
         for index in 0..zip.len() {
             let entry = zip.by_index(index).map_err(|error| damaged(&error))?;
             let path = entry.enclosed_name().filter(|_| !entry.is_symlink());
             let path =
                 path.ok_or_else(|| damaged(&"it has a link, or a path that leads outside"))?;
-            let Some(top) = path.iter().next().filter(|top| *top != RESOURCE_FORKS) else {
-                continue;
-            };
-            tops.insert(PathBuf::from(top));
+            if path.iter().next().is_some_and(|top| top != RESOURCE_FORKS) {
+                paths.push((index, path));
+            }
+        }
+        let tops = BTreeSet::from_iter(paths.iter().filter_map(|(_, path)| path.iter().next()));
+        let (name, parent) = match Vec::from_iter(tops).as_slice() {
+            [] => return Err(Error::usage("The ZIP file is empty.")),
+            [only] => (only.to_string_lossy().into_owned(), Path::new("")),
+            _ => {
+                self.add(Path::new(folder), None, false)?;
+                (folder.to_owned(), Path::new(folder))
+            }
+        };
+        for (index, path) in paths {
+            let entry = zip.by_index(index).map_err(|error| damaged(&error))?;
+            let path = parent.join(path);
             if entry.is_dir() {
                 self.add(&path, None, false)?;
                 continue;
@@ -66,7 +79,7 @@ impl Archive {
             read.map_err(|error| damaged(&error))?;
             self.add(&path, Some(&data), is_program)?;
         }
-        Ok(tops)
+        Ok(name)
     }
 }
 
@@ -74,13 +87,12 @@ impl Archive {
 pub fn archive(file_name: &str, file: &[u8], unpacks_zip: bool) -> Result<(String, Vec<u8>)> {
     let mut archive = Archive(Builder::new(Vec::new()));
     let mut name = file_name.replace('/', "_");
-    if unpacks_zip && name.to_lowercase().ends_with(".zip") {
-        let tops = archive.add_zip(file)?;
-        name = match Vec::from_iter(tops).as_slice() {
-            [] => return Err(Error::usage("The ZIP file is empty.")),
-            [only] => only.to_string_lossy().into_owned(),
-            _ => format!("the files of {name}"),
-        };
+    let zip_name = name
+        .rsplit_once('.')
+        .filter(|(_, extension)| extension.eq_ignore_ascii_case("zip"));
+    if let Some((stem, _)) = zip_name.filter(|_| unpacks_zip) {
+        let is_only_dots = stem.trim_matches('.').is_empty();
+        name = archive.add_zip(file, if is_only_dots { "files" } else { stem })?;
     } else {
         archive.add(Path::new(&name), Some(file), file.starts_with(b"#!"))?;
     }
@@ -130,6 +142,18 @@ mod test {
             unpacked("Ex.ZIP", &file, false),
             ("Ex.ZIP".to_owned(), vec!["Ex.ZIP".to_owned()])
         );
+    }
+
+    #[test]
+    fn several_top_entries_go_into_one_folder() {
+        let file = zip(&[("main.c", b"int"), ("Makefile", b"")]);
+        for (file_name, folder) in [("week1.zip", "week1"), ("...zip", "files")] {
+            let paths = ["", "/main.c", "/Makefile"].map(|path| format!("{folder}{path}"));
+            assert_eq!(
+                unpacked(file_name, &file, true),
+                (folder.to_owned(), paths.into())
+            );
+        }
     }
 
     #[test]
