@@ -84,8 +84,12 @@ enum Name {
     ScalingGroup,
     /// A class of 30 and of 300 people on simulated hosts
     Class,
+    /// Collecting a file from 30 containers, compared with one copy after the other
+    Collection,
     /// Requests through a published name, and publishing among 5,000 names
     Names,
+    /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
+    Neighbors,
     /// From the first packet to the first byte of a sleeping instance, compared with a plain QEMU
     Sleep,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
@@ -100,7 +104,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 27] = [
+const ALL: [Name; 29] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -121,7 +125,9 @@ const ALL: [Name; 27] = [
     Name::RemotePorts,
     Name::ScalingGroup,
     Name::Class,
+    Name::Collection,
     Name::Names,
+    Name::Neighbors,
     Name::Sleep,
     Name::Billing,
     Name::Ledger,
@@ -153,7 +159,9 @@ impl Name {
             Self::RemotePorts => "remote-ports",
             Self::ScalingGroup => "scaling-group",
             Self::Class => "class",
+            Self::Collection => "collection",
             Self::Names => "names",
+            Self::Neighbors => "neighbors",
             Self::Sleep => "sleep",
             Self::Billing => "billing",
             Self::Ledger => "ledger",
@@ -256,7 +264,9 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Migration,
         Name::Network,
         Name::RemotePorts,
+        Name::Collection,
         Name::Names,
+        Name::Neighbors,
         Name::Sleep,
     ];
     let own = env::current_exe().context("find this program")?;
