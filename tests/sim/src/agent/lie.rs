@@ -53,11 +53,19 @@ impl World {
     /// A host that claims a later placement than it has disowns its own disk. No controller can tell
     /// that from a true report to an old copy of the state.
     fn note_claim(&mut self, agent: usize, seen: &ObservedInstance) {
-        let guests = &self.agents[agent].host.guests;
-        let guest = seen.instance_id.parse().ok().and_then(|id| guests.get(&id));
-        if let Some(guest) = guest.filter(|guest| guest.spec.epoch.0 < seen.placement_epoch) {
-            let data = &mut self.check.reference.data;
-            data.replace_below(guest.spec.instance, seen.placement_epoch);
+        let reference = &mut self.check.reference;
+        let Ok(id) = seen.instance_id.parse() else {
+            return;
+        };
+        let is_disowned = reference
+            .state()
+            .instances
+            .get(&id)
+            .is_some_and(|instance| {
+                instance.node == self.agents[agent].node && instance.epoch.0 < seen.placement_epoch
+            });
+        if is_disowned {
+            reference.data.replace_below(id, seen.placement_epoch);
         }
     }
 }
