@@ -41,6 +41,17 @@ struct Boot {
     generation: u64,
 }
 
+impl Boot {
+    /// Returns whether this boot still shuts down after a new start, which does not extend its grace
+    /// period.
+    fn is_being_replaced(&self, instance: &Instance, run: Option<&Run>) -> bool {
+        instance.state == InstanceState::Stopping
+            && run.is_some()
+            && self.run.as_ref() == run
+            && self.generation < instance.generation
+    }
+}
+
 /// Lost hosts, moves, spending limits and suspensions have rules of their own.
 fn follows_its_host(state: &State, instance: &Instance) -> bool {
     let node = state.nodes.get(&instance.node);
@@ -121,19 +132,17 @@ impl World {
             let executes = is_alive && !sleeps && !host.paused.contains(&id);
             let last = before.get(&id);
             let run = guest.and_then(|guest| guest.run.clone());
-            // A start during a shutdown does not extend the old guest's grace period.
-            let is_replaced = |Watched { boot, .. }: &Watched| {
-                instance.state == InstanceState::Stopping
-                    && run.is_some()
-                    && boot.run == run
-                    && boot.generation < instance.generation
-            };
             // In a reboot into another type, the grace period begins at the power button. It ends
             // before the host's if cluster time is catching up.
             let is_retyped =
                 instance.state == InstanceState::Pending && host.sleepers.shuts_down(id);
             let (wanted_at, boot) = match last {
-                Some(last) if !is_wanted || is_retyped || is_replaced(last) => {
+                // A host may still carry out an earlier start, whose guest has the same grace period.
+                Some(last) if !is_wanted => {
+                    let generation = last.boot.generation;
+                    (last.wanted_at, Boot { run, generation })
+                }
+                Some(last) if is_retyped || last.boot.is_being_replaced(instance, run.as_ref()) => {
                     (last.wanted_at, last.boot.clone())
                 }
                 // A shutdown that began under other rules stays free, even if a start follows.
