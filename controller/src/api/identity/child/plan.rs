@@ -71,8 +71,6 @@ pub struct Step {
 
 pub struct Plan {
     pub spec: Spec,
-    /// Deletions come first, because they make room. New seats follow, because a student who changes
-    /// teams keeps their login only if the new team lists them before the old one drops them.
     pub steps: VecDeque<Step>,
     highest_cost: Nanos,
     currency: String,
@@ -135,18 +133,26 @@ impl Plan {
         };
         let removed = plan.compare(&state)?;
         plan.make_room(context, &state, removed)?;
-        plan.steps
-            .make_contiguous()
-            .sort_by_key(|step| match step.action {
-                Action::Delete(_) => 0,
-                Action::Add(_) => 1,
-                Action::Update { .. } => 2,
-                Action::Remove(..) => 3,
-            });
+        plan.order_steps();
         if plan.spec.invites {
             check_console(context, &state)?;
         }
         Ok(plan)
+    }
+
+    /// Deletions make room, and a removal must not wait for a step that may fail. But a student who
+    /// changes teams keeps their login only if the new team lists them before the old one drops them.
+    fn order_steps(&mut self) {
+        let people = self.spec.seats.iter().flat_map(|seat| &seat.people);
+        let listed = BTreeSet::from_iter(people.map(|person| &person.email));
+        let is_listed = |person: &Attendee| listed.contains(&person.email);
+        let position = |step: &Step| match step.action {
+            Action::Remove(..) if step.seat.people.iter().any(is_listed) => 3,
+            Action::Delete(_) | Action::Remove(..) => 0,
+            Action::Add(_) => 1,
+            Action::Update { .. } => 2,
+        };
+        self.steps.make_contiguous().sort_by_key(position);
     }
 
     /// Fills in the steps that turn the existing children into the seats of the roster. Returns the

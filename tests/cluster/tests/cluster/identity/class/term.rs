@@ -83,6 +83,10 @@ fn a_mistake_in_the_roster_loses_no_work() -> Result<()> {
         teacher.ok(&format!("{CREATE} --yes {options}"))
     };
 
+    let plan = apply(&format!("{CY}\n{BO}"), "--dry-run")?;
+    let removal = plan.find("after its grace time").context(plan.clone())?;
+    assert!(plan[removal..].contains("create the project"), "{plan}");
+
     apply(BO, "")?;
     ann.run("list")?.refused(FORBIDDEN)?;
     assert!(!teacher.ok(SHOW)?.contains(ANN) && teacher.ok("class status os")?.contains(ANN));
