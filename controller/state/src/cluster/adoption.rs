@@ -416,6 +416,7 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
         ));
     }
     stray::forget(state, node, disk);
+    let epoch = stray::discard_epoch(state, disk, epoch);
     order_discard(state, node, disk, epoch);
     Ok(Outcome::Done)
 }

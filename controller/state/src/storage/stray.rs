@@ -4,7 +4,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::ability::Ability;
-use nube_types::{Mib, NodeId};
+use nube_types::{Mib, NodeId, PlacementEpoch};
 
 use crate::cluster::event::Note;
 use crate::cluster::{adoption, version};
@@ -78,6 +78,19 @@ pub(crate) fn forget(state: &mut State, node: NodeId, disk: Origin) {
             strays.disks.retain(|stray| *stray != disk);
         }
     });
+}
+
+/// Returns the placement in which to discard a copy that was made in `held`. A stopped instance
+/// keeps the disk of an earlier placement, and its host ignores an order for any placement before
+/// the last that it was told of. The current placement is late enough, and precedes any future one.
+pub(crate) fn discard_epoch(state: &State, disk: Origin, held: PlacementEpoch) -> PlacementEpoch {
+    match disk {
+        Origin::Instance(id) if version::current(state) >= version::V4 => {
+            let instance = state.instances.get(&id);
+            instance.map_or(held, |instance| instance.epoch.max(held))
+        }
+        _ => held,
+    }
 }
 
 /// Orders the inspection of a host that connects to a restored cluster for the first time.

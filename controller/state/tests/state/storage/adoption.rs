@@ -169,3 +169,16 @@ fn only_copies_that_do_not_count_are_discarded() {
     assert!(cluster.state.evictions.is_empty() && cluster.state.remnants.is_empty());
     assert_eq!(cluster.instance(VM).state, InstanceState::Running);
 }
+
+#[test]
+fn a_discard_is_not_older_than_any_placement_that_the_host_may_know() {
+    // The copy on the host is of placement 2.
+    for (cluster_version, expected) in [(version::V3, 2), (version::V4, 4)] {
+        let mut cluster = cloud();
+        cluster.done(Command::AdoptInstance(adopt(VM, TARGET, 4).into()));
+        cluster.done(fixture::raise_version(cluster_version));
+        cluster.done(discard(Origin::Instance(VM), SOURCE));
+        let eviction = cluster.state.evictions.get(&(VM, SOURCE));
+        assert_eq!(eviction.expect("a discard").epoch, PlacementEpoch(expected));
+    }
+}
