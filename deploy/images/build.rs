@@ -8,12 +8,13 @@ use std::{env, fs};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const IMAGES: [&str; 6] = [
+const IMAGES: [&str; 7] = [
     "debian-12",
     "debian-12-container",
     "micro",
     "micro-container",
     "micro-ec2",
+    "network-lab",
     "rescue",
 ];
 

@@ -21,7 +21,7 @@ use serde::Serialize;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 /// The usual server tools, and cloud-init's dependencies.
@@ -49,7 +49,7 @@ const GRUB_TYPE: &str = "21686148-6449-6E6F-744E-656564454649";
 
 /// An entry of `packages.json`.
 #[derive(Serialize)]
-struct Installed {
+pub struct Installed {
     name: String,
     version: String,
 }
@@ -68,14 +68,14 @@ pub fn build(build: &Build<'_>) -> Result<()> {
     if build.is_current(&stamp) {
         return Ok(());
     }
-    tools::check(&[Use::Image, Use::System])?;
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "a Debian system has files of many owners: run this as root"
-    );
-    let root = scratch.join("root");
-    (build.progress)("installing Debian's packages; this takes a minute or two");
-    install(build, &root)?;
+    let root = install(
+        build,
+        PACKAGES,
+        &[
+            ("setup", "debian-12/prepare"),
+            ("customize", "debian-12/customize"),
+        ],
+    )?;
     let helper = root.join("usr/lib/nube/nube-guest");
     root::compile_helper(&sources.join("micro/helper"), &helper)?;
     let kernel = kernel::find(&root)?;
@@ -99,18 +99,29 @@ pub fn build(build: &Build<'_>) -> Result<()> {
     publish::publish(&result, &build.out)
 }
 
-fn install(build: &Build<'_>, root: &Path) -> Result<()> {
+/// Installs Debian with these packages, and returns its root. A hook is one of `mmdebstrap`'s kinds
+/// with a script's path in the sources.
+pub fn install(build: &Build<'_>, packages: &str, hooks: &[(&str, &str)]) -> Result<PathBuf> {
+    tools::check(&[Use::Image, Use::System])?;
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "a Debian system has files of many owners: run this as root"
+    );
+    (build.progress)("installing Debian's packages; this takes a minute or two");
+
     // A private mount namespace removes the maintainer scripts' mounts even if the build is killed.
     let mut command = tools::command("unshare");
     command.args(["--mount", "--propagation=private", "mmdebstrap"]);
     command.args(["--mode=root", "--variant=minbase"]);
-    command.arg(format!("--include={PACKAGES}"));
-    command.arg(tools::hook("setup", &build.source("debian-12/prepare")));
-    command.arg(tools::hook(
-        "customize",
-        &build.source("debian-12/customize"),
-    ));
-    tools::bootstrap(command, root, build.request)
+    command.arg(format!("--include={packages}"));
+    command.args(
+        hooks
+            .iter()
+            .map(|(kind, script)| tools::hook(kind, &build.source(script))),
+    );
+    let root = build.scratch.join("root");
+    tools::bootstrap(command, &root, build.request)?;
+    Ok(root)
 }
 
 /// Creates a BIOS-bootable disk: partition table, GRUB, one file system.
@@ -194,7 +205,7 @@ fn name_next(code: &mut [u8], at: usize, sector: u64) -> Result<()> {
     Ok(())
 }
 
-fn installed(root: &Path) -> Result<Vec<Installed>> {
+pub fn installed(root: &Path) -> Result<Vec<Installed>> {
     let text = process::capture_text(
         tools::command("dpkg-query")
             .arg(format!(

@@ -1,5 +1,5 @@
 //! Builds guest images from Debian's packages, for `cloudctl image build` and `cargo
-//! xtask image`. `debian-12` is a whole system, see [`debian`]; `micro`, `micro-ec2`,
+//! xtask image`. `debian-12` and `network-lab` are whole systems, see [`debian`]; `micro`, `micro-ec2`,
 //! `micro-container` and `rescue` are small ones.
 //!
 //! Order of work for the small ones, one module each:
@@ -18,6 +18,7 @@ mod initrd;
 mod kernel;
 mod libraries;
 mod manifest;
+mod network_lab;
 mod packages;
 mod publish;
 mod recipe;
@@ -65,6 +66,8 @@ pub enum Name {
     Debian12,
     /// For `cloudctl rescue`: micro with tools for file systems, LVM and LUKS
     Rescue,
+    /// For containers in labs: Debian 12 with FRR, tcpdump and other network tools
+    NetworkLab,
 }
 
 struct Build<'a> {
@@ -92,6 +95,7 @@ pub fn build(
         Name::MicroContainer => &recipe::MICRO_CONTAINER,
         Name::Debian12 => &recipe::DEBIAN_12,
         Name::Rescue => &recipe::RESCUE,
+        Name::NetworkLab => &recipe::NETWORK_LAB,
     };
     let images = std::path::absolute(images).context("resolve the image directory")?;
     let out = std::path::absolute(out.unwrap_or(&images.join(recipe.name)))?;
@@ -114,6 +118,7 @@ pub fn build(
     tree::directory(&build.result())?;
     let built = sources::extract(&build.source("")).and_then(|()| match request.image {
         Name::Debian12 => debian::build(&build),
+        Name::NetworkLab => network_lab::build(&build),
         _ => build.small(),
     });
     let removed = tree::remove(&build.scratch);

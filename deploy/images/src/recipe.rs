@@ -123,6 +123,15 @@ pub const DEBIAN_12_CONTAINER: Recipe = Recipe {
     is_for_containers: true,
     ..DEBIAN_12
 };
+/// Debian with routing daemons and network tools, which starts like [`MICRO_CONTAINER`].
+pub const NETWORK_LAB: Recipe = Recipe {
+    name: "network-lab",
+    sources: &["micro", "micro-container", "network-lab"],
+    memory_mib_min: 64,
+    disk_mib: 256,
+    ..MICRO_CONTAINER
+};
+
 /// Subdirectory of the VM image that holds the container variant; `cloudctl image import` looks
 /// there.
 pub const CONTAINER_DIRECTORY: &str = "container";
