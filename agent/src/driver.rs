@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use nube_proto::agent::v1::CaptureTarget;
 use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, MetricsPeriod, MetricsSample, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
@@ -272,6 +273,15 @@ pub trait Driver: Send + Sync + 'static {
         _instance: InstanceId,
     ) -> impl Future<Output = Result<BootReport, DriverError>> + Send {
         std::future::ready(Ok(BootReport::default()))
+    }
+
+    /// Returns a pcap file with the frames that pass a further interface from now on.
+    fn capture(
+        &self,
+        _instance: InstanceId,
+        _request: CaptureTarget,
+    ) -> impl Future<Output = Result<BoxStream<'static, Bytes>, DriverError>> + Send {
+        std::future::ready(Err(DriverError::host("capture frames", UNSUPPORTED)))
     }
 
     /// Surveys this host's network links.

@@ -87,6 +87,31 @@ pub struct GuestSpec {
     pub tpm: Option<Tpm>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub windows: Option<Windows>,
+    #[serde(default, skip_serializing_if = "Wiring::is_plain")]
+    pub wiring: Wiring,
+}
+
+/// A guest's interfaces besides its port. Where they lead is part of the network's records.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Wiring {
+    pub interfaces: Vec<Interface>,
+    /// A container's name for its port, unless that is `eth0`.
+    pub routed_name: Option<String>,
+    /// A container may configure its network.
+    pub is_network_admin: bool,
+}
+
+impl Wiring {
+    fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Interface {
+    /// Only a container gets its name from the host.
+    pub name: String,
+    pub mac: [u8; 6],
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -218,6 +243,9 @@ pub struct PortSpec {
     /// cloud-init may rename the interface to eth0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_eth0: bool,
+    /// The guest reaches only its gateway and the metadata service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
 }
 
 /// Where the files of an image are in the host's cache. Their digests have been

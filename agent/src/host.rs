@@ -16,6 +16,7 @@ pub mod link;
 pub mod namespace;
 pub mod neighbours;
 pub mod nft;
+pub mod pcap;
 pub mod process;
 pub mod routing;
 pub mod settled;

@@ -27,6 +27,7 @@ pub mod published;
 pub mod rules;
 #[cfg(test)]
 pub mod scratch;
+pub mod segment;
 pub mod service;
 pub mod spec;
 pub mod store;

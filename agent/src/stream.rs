@@ -4,6 +4,7 @@
 //! stream could be opened. Bytes then flow both ways, and either side may close its half first.
 
 mod backup;
+mod chunks;
 mod disk;
 mod exec;
 mod import;
@@ -16,9 +17,11 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::chunks::{send_all, send_log};
 use bytes::{Bytes, BytesMut};
 use futures::TryFutureExt;
 use futures::stream::BoxStream;
+use nube_proto::agent::v1::CaptureTarget;
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
 use nube_proto::agent::v1::{
     BackupTarget, ConvertTarget, DiskTarget, GrowTarget, MountReport, NameTarget, OpenStream,
@@ -164,6 +167,7 @@ impl<D: Driver> Streams<D> {
             Ok(Target::Tunnel(guest)) => splice(guest, up, down).await,
             Ok(Target::Listens) => send_log(&Bytes::new(), up, down).await,
             Ok(Target::Log(log)) => send_log(&log, up, down).await,
+            Ok(Target::Capture(file)) => send_all(file, up, down).await,
             Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
             Ok(Target::Console(console)) => serial::console(console, up, down).await,
             Ok(Target::Screen(server)) => screen::relay(server, up, down).await,
@@ -232,6 +236,7 @@ impl<D: Driver> Streams<D> {
                 let console = self.driver.console(id).await;
                 console.map(Target::Console).map_err(|e| e.to_string())
             }
+            Some(open_stream::Kind::Capture(request)) => self.capture(id, *request).await,
             Some(open_stream::Kind::Screen(_)) => self.screen(id).await,
             Some(open_stream::Kind::Screenshot(request)) => {
                 let _turn = self.screenshots.take(open.project_id.clone()).await;
@@ -301,6 +306,11 @@ impl<D: Driver> Streams<D> {
         }
     }
 
+    async fn capture(&self, id: InstanceId, request: CaptureTarget) -> Result<Target, String> {
+        let file = self.driver.capture(id, request).await;
+        file.map(Target::Capture).map_err(|error| error.to_string())
+    }
+
     async fn screen(&self, id: InstanceId) -> Result<Target, String> {
         let Some(place) = self.viewers.take(id) else {
             return Ok(Target::Screen(None));
@@ -348,6 +358,7 @@ enum Target {
     /// A probe found the port open; there are no bytes to send.
     Listens,
     Log(Bytes),
+    Capture(BoxStream<'static, Bytes>),
     Follow(BoxStream<'static, Bytes>),
     Console(Console),
     Screen(Option<(UnixStream, Share<InstanceId>)>),
@@ -378,30 +389,6 @@ impl Target {
         let answer = answer.map_err(|error| error.to_string())?;
         Ok(Self::Log(answer.encode_to_vec().into()))
     }
-}
-
-/// Sends the bytes in chunks, and waits until the reader has them all.
-async fn send_log(
-    log: &Bytes,
-    up: mpsc::Sender<StreamUp>,
-    mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
-) -> Result<(), String> {
-    for start in (0..log.len()).step_by(CHUNK_BYTES) {
-        let chunk = log.slice(start..log.len().min(start + CHUNK_BYTES));
-        tokio::select! {
-            sent = send(&up, chunk) => sent?,
-            said = down.next() => {
-                if !matches!(said, Some(Ok(_))) {
-                    return Err("the reader left".to_owned());
-                }
-            }
-        }
-    }
-    // Returning now would cancel the call and lose data in flight. The reader closes its half when
-    // it has everything.
-    drop(up);
-    while down.next().await.is_some_and(|message| message.is_ok()) {}
-    Ok(())
 }
 
 async fn send(up: &mpsc::Sender<StreamUp>, data: Bytes) -> Result<(), String> {

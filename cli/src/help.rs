@@ -61,7 +61,7 @@ pub const TOPICS: [(&str, &str); 12] = [
     (
         "Network",
         "network subnet gateway nat-gateway route-table security-group prefix-list address expose \
-         unexpose publish unpublish load-balancer explain-path uplink",
+         unexpose publish unpublish load-balancer explain-path uplink segment lab",
     ),
     (
         "Billing",

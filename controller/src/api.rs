@@ -54,6 +54,8 @@ pub fn routes(context: &SharedContext) -> Routes {
         network::network: network_service_server::NetworkServiceServer,
         network::subnet: subnet_service_server::SubnetServiceServer,
         network::route: route_service_server::RouteServiceServer,
+        compute::lab: lab_service_server::LabServiceServer,
+        network::segment: segment_service_server::SegmentServiceServer,
         network::nat_gateway: nat_gateway_service_server::NatGatewayServiceServer,
         network::prefix_list: prefix_list_service_server::PrefixListServiceServer,
         compute::launch_template: launch_template_service_server::LaunchTemplateServiceServer,

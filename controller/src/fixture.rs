@@ -158,6 +158,7 @@ impl ClusterFixture {
     ) -> InstanceId {
         let id = InstanceId(self.draw());
         self.done(Command::LaunchInstances(LaunchInstances {
+            segments: None,
             project: PROJECT,
             instance_type: "n1.micro".to_owned(),
             image: IMAGE,

@@ -2,6 +2,7 @@
 
 pub mod convert;
 pub mod field;
+pub mod lab;
 pub mod page;
 pub mod roster;
 pub mod status;

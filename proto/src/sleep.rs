@@ -128,6 +128,7 @@ impl From<Entry> for SleepEntry {
             request: entry.request,
             brief: entry.is_brief,
             without_guest_agent: entry.lacks_guest_agent,
+            idle: entry.is_idle,
         }
     }
 }

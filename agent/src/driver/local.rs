@@ -26,6 +26,7 @@ mod recover;
 mod remove;
 mod restore;
 pub(super) mod sleep;
+mod slot;
 mod start;
 mod variables;
 mod volumes;
@@ -37,13 +38,16 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
+use nube_proto::agent::v1::{
+    BootReport, CaptureTarget, Inventory, LinkReport, LinksTarget, ScreenshotTarget,
+};
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, MetricsPeriod, MetricsSample, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::slot::{Slot, locked};
 use super::starts::Starts;
 use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
@@ -58,13 +62,12 @@ use crate::network::port::Networks;
 use crate::runtime::container::Containers;
 use crate::runtime::exec::{Failed, Running};
 use crate::runtime::qemu::{self, Qemu};
-use crate::runtime::{Allocate, DiskCopy, Locked};
+use crate::runtime::{Allocate, DiskCopy};
 use crate::sandbox::console::Console;
 use crate::sandbox::console::port::Port;
 use crate::sandbox::convert::Conversion;
 use crate::sandbox::reader::Reader;
-use crate::sandbox::record::Record;
-use crate::sandbox::watch::{GuestEnded, Live};
+use crate::sandbox::watch::GuestEnded;
 use crate::sandbox::{Host, Settings, pause};
 use crate::sleep::Cause;
 use crate::sleep::{Sleepers, Status};
@@ -99,34 +102,6 @@ pub struct LocalDriver {
     ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
     stop: CancellationToken,
     _stop_on_drop: DropGuard,
-}
-
-/// In-memory state of one instance.
-#[derive(Debug, Default)]
-struct Slot {
-    live: Option<Live>,
-    /// The record for which this agent process has created or checked the cgroup and the port.
-    provisioned: Option<Record>,
-    /// The VM has resumed from a boot snapshot, and no tunnel has reached it since.
-    awaits_first_login: bool,
-    /// Why the last change of its discs failed.
-    cd_problem: String,
-    /// The tap queues and the run of a sleeping VM.
-    taps: Vec<std::os::fd::OwnedFd>,
-    continues: Option<Run>,
-}
-
-impl Slot {
-    fn running(&self) -> Option<&Live> {
-        self.live.as_ref().filter(|live| live.is_running())
-    }
-}
-
-fn locked(slot: OwnedMutexGuard<Slot>) -> Locked {
-    Locked {
-        live: slot.running().cloned(),
-        lock: Arc::new(slot),
-    }
 }
 
 impl LocalDriver {
@@ -390,6 +365,14 @@ impl Driver for LocalDriver {
 
     async fn boot_report(&self, instance: InstanceId) -> Result<BootReport, DriverError> {
         self.observe_boot(instance).await
+    }
+
+    async fn capture(
+        &self,
+        instance: InstanceId,
+        request: CaptureTarget,
+    ) -> Result<BoxStream<'static, Bytes>, DriverError> {
+        self.capture_frames(instance, request).await
     }
 
     async fn links(&self, request: LinksTarget) -> Result<LinkReport, DriverError> {

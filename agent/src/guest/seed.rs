@@ -89,9 +89,10 @@ fn network(port: &PortSpec) -> String {
     text
 }
 
-/// The DNS search domain. Older records have no network name, and their networks no resolver.
+/// The DNS search domain. A confined guest has no resolver, and neither has one whose older
+/// record has no network name.
 fn domain(port: &PortSpec) -> Option<String> {
-    (!port.network_name.is_empty()).then(|| domain_of(&port.network_name))
+    (!port.network_name.is_empty() && !port.is_confined).then(|| domain_of(&port.network_name))
 }
 
 /// One key per line. Only the first line of each is used, so that a key cannot inject another.
@@ -327,6 +328,7 @@ pub(super) mod test {
                 mtu: 1450,
                 address_v6: None,
                 network_name: String::new(),
+                is_confined: false,
             },
             authorized_keys: vec!["ssh-ed25519 AAAA a\"b\nssh-rsa injected".to_owned()],
             user_data: b"#!/bin/sh\necho '\0'\n".to_vec(),
@@ -348,6 +350,7 @@ pub(super) mod test {
             media: None,
             tpm: None,
             windows: None,
+            wiring: crate::guest::Wiring::default(),
         }
     }
 

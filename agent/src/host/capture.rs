@@ -13,7 +13,7 @@ pub const HEADER_BYTES: usize = 10;
 const PACKET_VNET_HDR: libc::c_int = 15;
 const FRAME_BYTES_MAX: u32 = 66_000;
 /// This holds about 4,000 small frames. The kernel allocates only what is queued.
-const QUEUE_BYTES: usize = 2 << 20;
+pub(super) const QUEUE_BYTES: usize = 2 << 20;
 /// A sample keeps this much of each frame, which covers its headers.
 const SAMPLE_BYTES: u32 = 160;
 const ETH_P_ALL: u16 = 3;
@@ -53,30 +53,39 @@ pub fn open(device: &str, is_sample: bool) -> io::Result<Socket> {
         ])?;
         sockopt::set_socket_recv_buffer_size_force(&socket, QUEUE_BYTES)?;
     }
+    switch_on(&socket, PACKET_VNET_HDR)?;
+    bind(&socket, device)?;
+    Ok(socket)
+}
+
+/// Sets a boolean option of a packet socket.
+pub(super) fn switch_on(socket: &Socket, option: libc::c_int) -> io::Result<()> {
+    let on = 1_i32;
+    // SAFETY: reads the 4 bytes of `on`.
+    checked(unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_PACKET,
+            option,
+            (&raw const on).cast(),
+            4,
+        )
+    })
+}
+
+/// Makes a packet socket get all frames of the device.
+pub(super) fn bind(socket: &Socket, device: &str) -> io::Result<()> {
     let address = libc::sockaddr_ll {
         sll_family: rustix::net::AddressFamily::PACKET.as_raw(),
         sll_protocol: ETH_P_ALL.to_be(),
-        sll_ifindex: netdevice::name_to_index(&socket, device)?.cast_signed(),
+        sll_ifindex: netdevice::name_to_index(socket, device)?.cast_signed(),
         sll_hatype: 0,
         sll_pkttype: 0,
         sll_halen: 0,
         sll_addr: [0; 8],
     };
-    let fd = socket.as_raw_fd();
-    let on = 1_i32;
-    // SAFETY: reads the 4 bytes of `on`.
-    checked(unsafe {
-        libc::setsockopt(
-            fd,
-            libc::SOL_PACKET,
-            PACKET_VNET_HDR,
-            (&raw const on).cast(),
-            4,
-        )
-    })?;
     // SAFETY: reads the 20 bytes of `address`.
-    checked(unsafe { libc::bind(fd, (&raw const address).cast(), 20) })?;
-    Ok(socket)
+    checked(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), 20) })
 }
 
 fn receive(socket: &Socket) -> io::Result<Vec<u8>> {

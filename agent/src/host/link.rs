@@ -9,8 +9,13 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures::TryStreamExt;
 use nube_types::net::Ipv4Prefix;
+use rtnetlink::packet_core::{
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags};
+use rtnetlink::packet_route::neighbour::NeighbourMessage;
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
 use rtnetlink::{
     Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
@@ -202,6 +207,10 @@ impl Links {
         self.set(Self::change(index).up()).await
     }
 
+    pub async fn down(&self, index: u32) -> io::Result<()> {
+        self.set(Self::change(index).down()).await
+    }
+
     /// Sets a link's MAC and MTU.
     pub async fn shape(&self, index: u32, mac: [u8; 6], mtu: u16) -> io::Result<()> {
         let change = Self::change(index).address(mac.to_vec()).mtu(mtu.into());
@@ -314,6 +323,21 @@ impl Links {
             .add(index, address)
             .link_local_address(&mac);
         add.replace().execute().await.map_err(fault)
+    }
+
+    /// Adds an entry beside those that have the same address, which `rtnetlink` has no call for.
+    pub async fn append_neighbour(&self, entry: NeighbourMessage) -> io::Result<()> {
+        let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(entry));
+        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
+        let mut answers = self.handle.clone().request(request).map_err(fault)?;
+        while let Some(answer) = futures::StreamExt::next(&mut answers).await {
+            if let NetlinkPayload::Error(error) = answer.payload
+                && error.code.is_some()
+            {
+                return Err(error.to_io());
+            }
+        }
+        Ok(())
     }
 
     /// For operations that have no method here.

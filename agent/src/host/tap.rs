@@ -1,5 +1,5 @@
-//! Opens tap devices in the calling thread's namespace. They are persistent, so that a restarted VM
-//! keeps its tap, route and rules.
+//! Opens tap devices in the calling thread's namespace. That of a VM's port is persistent, so that a
+//! restarted VM keeps its tap, route and rules.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,10 +14,12 @@ use super::namespace;
 const TUNSETIFF: libc::Ioctl = 0x4004_54ca;
 const TUNSETPERSIST: libc::Ioctl = 0x4004_54cb;
 const TUNSETTXFILTER: libc::Ioctl = 0x4004_54d1;
+const TUNGETIFF: libc::Ioctl = 0x8004_54d2;
 const TUNSETQUEUE: libc::Ioctl = 0x4004_54d9;
 const IFF_ATTACH_QUEUE: u16 = 0x0200;
 const IFF_TAP: u16 = 0x0002;
 const IFF_MULTI_QUEUE: u16 = 0x0100;
+const IFF_PERSIST: u16 = 0x0800;
 const IFF_NO_PI: u16 = 0x1000;
 /// Frames carry a virtio header: the guest may hand over large segments.
 const IFF_VNET_HDR: u16 = 0x4000;
@@ -41,7 +43,18 @@ pub fn open_queues(name: &str, queues: u32) -> io::Result<Vec<OwnedFd>> {
     (0..queues).map(|_| open_with(name, flags)).collect()
 }
 
+/// Creates a tap that ends with its descriptor.
+pub fn open_transient(name: &str) -> io::Result<OwnedFd> {
+    attach(name, 0).map(OwnedFd::from)
+}
+
 fn open_with(name: &str, flags: u16) -> io::Result<OwnedFd> {
+    let file = attach(name, flags)?;
+    set_persistent(&file)?;
+    Ok(file.into())
+}
+
+fn attach(name: &str, flags: u16) -> io::Result<File> {
     // The name's field has 16 bytes, and must end with a zero.
     if name.is_empty() || name.len() > 15 {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
@@ -63,8 +76,7 @@ fn open_with(name: &str, flags: u16) -> io::Result<OwnedFd> {
     if code < 0 {
         return Err(io::Error::last_os_error());
     }
-    set_persistent(&file)?;
-    Ok(file.into())
+    Ok(file)
 }
 
 /// A tap in an anonymous network namespace. It is not connected to anything, and is destroyed when
@@ -120,7 +132,7 @@ pub fn pass_on(queue: &OwnedFd) -> io::Result<OwnedFd> {
     queue.try_clone()
 }
 
-/// Duplicates the queues that a process has open, in their order.
+/// Duplicates the queues that a process has open of its persistent tap, in their order.
 pub fn borrow(pid: u32, pidfd: std::os::fd::BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let mut queues = std::collections::BTreeMap::new();
     let is_tap =
@@ -130,13 +142,26 @@ pub fn borrow(pid: u32, pidfd: std::os::fd::BorrowedFd<'_>) -> io::Result<Vec<Ow
         if is_tap(entry.path())
             && let Ok(number) = entry.file_name().to_string_lossy().parse()
         {
-            queues.insert(
-                number,
-                pidfd_getfd(pidfd, number, PidfdGetfdFlags::empty())?,
-            );
+            let queue = pidfd_getfd(pidfd, number, PidfdGetfdFlags::empty())?;
+            if is_persistent(&queue)? {
+                queues.insert(number, queue);
+            }
         }
     }
     Ok(queues.into_values().collect())
+}
+
+fn is_persistent(queue: &OwnedFd) -> io::Result<bool> {
+    let mut request = InterfaceRequest {
+        name: [0; 16],
+        flags: 0,
+        padding: [0; 22],
+    };
+    // SAFETY: writes one `struct ifreq`, which outlives the call.
+    match unsafe { libc::ioctl(queue.as_raw_fd(), TUNGETIFF, &raw mut request) } {
+        ..0 => Err(io::Error::last_os_error()),
+        _ => Ok(request.flags & IFF_PERSIST != 0),
+    }
 }
 
 /// Opens the device for one queue of vhost-net.

@@ -21,6 +21,8 @@ pub struct Guest {
     pub asked: Arc<Asked>,
     /// Start of the latest run, on `host::clock`; `None` before the first.
     pub started_ms: Option<u64>,
+    /// How often the devices of its further interfaces have been created.
+    pub interfaces_made: u64,
 }
 
 /// When a guest last asked each service, on `host::clock`; 0 if not since this agent started.
@@ -83,6 +85,7 @@ impl Guests {
                 return false;
             }
             let started_ms = previous.and_then(|previous| previous.started_ms);
+            let interfaces_made = previous.map_or(0, |previous| previous.interfaces_made);
             let spec = Arc::new(guest.clone());
             let asked = previous
                 .map(|previous| Arc::clone(&previous.asked))
@@ -93,6 +96,7 @@ impl Guests {
                     spec,
                     asked,
                     started_ms,
+                    interfaces_made,
                 },
             );
             true
@@ -109,6 +113,16 @@ impl Guests {
             let has_changed = guest.started_ms != started_ms;
             guest.started_ms = started_ms;
             has_changed
+        });
+    }
+
+    /// Records that the guest's further interfaces, if it has any, have new devices.
+    pub fn interfaces_made(&self, guest: &GuestSpec) {
+        self.present.send_if_modified(|present| {
+            let wired = present
+                .get_mut(&guest.instance)
+                .filter(|_| !guest.wiring.interfaces.is_empty());
+            wired.map(|present| present.interfaces_made += 1).is_some()
         });
     }
 

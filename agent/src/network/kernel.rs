@@ -278,6 +278,33 @@ fn forward(links: &Links, index: u32, (mac, host): ([u8; 6], Ipv4Addr)) -> Neigh
     add.destination(IpAddr::V4(host)).flags(NeighbourFlags::Own)
 }
 
+/// Makes the VXLAN devices of the namespace send every frame to exactly these hosts. Each entry is a
+/// device's index and a host.
+pub(super) async fn set_flood_targets(
+    links: &Links,
+    wanted: &BTreeSet<(u32, Ipv4Addr)>,
+) -> io::Result<()> {
+    /// The entries with this address apply to all frames.
+    const ANY_MAC: [u8; 6] = [0; 6];
+
+    let mut get = links.handle().neighbours().get();
+    get.message_mut().header.family = AddressFamily::Bridge;
+    let messages: Vec<_> = get.execute().try_collect().await.map_err(fault)?;
+    let mut missing = wanted.clone();
+    for message in messages {
+        if let Some((ANY_MAC, host)) = forward_of(&message)
+            && !missing.remove(&(message.header.ifindex, host))
+        {
+            unless_absent(links.handle().neighbours().del(message).execute().await)?;
+        }
+    }
+    for (index, host) in missing {
+        let entry = forward(links, index, (ANY_MAC, host)).message_mut().clone();
+        links.append_neighbour(entry).await?;
+    }
+    Ok(())
+}
+
 /// Returns the result of a deletion, for which an entry that is gone already is no error.
 pub(super) fn unless_absent(deleted: Result<(), rtnetlink::Error>) -> io::Result<()> {
     match deleted.map_err(fault) {

@@ -348,6 +348,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         media: None,
         tpm: None,
         windows: None,
+        wiring: crate::guest::Wiring::default(),
     }
 }
 

@@ -76,6 +76,10 @@ impl Networks {
         }
     }
 
+    pub(super) fn node(&self) -> NodeId {
+        self.node
+    }
+
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
@@ -251,6 +255,7 @@ impl Networks {
     }
 
     pub(super) async fn remove_network(&self, number: u32) -> io::Result<()> {
+        self.remove_segments(number).await?;
         // The kernel would delete the veth with the namespace, but asynchronously. A network that
         // is recreated at once must not find the old one.
         self.host
@@ -316,7 +321,12 @@ impl Networks {
             }
             let namespace = Namespace::named(name.clone());
             let is_wireguard = namespace == *self.wireguard.namespace();
-            if is_wireguard || (namespace.exists() && namespace.run(is_held).await?) {
+            // Segments are removed with their network, and before it.
+            let has_segments = name.ends_with(super::segment::NAMESPACE_SUFFIX);
+            if is_wireguard
+                || has_segments
+                || (namespace.exists() && namespace.run(is_held).await?)
+            {
                 continue;
             }
             let taps_left = namespace.exists()

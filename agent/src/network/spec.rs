@@ -2,6 +2,7 @@
 //! as a whole, with a reason, and does not affect the others.
 
 mod balancer;
+pub mod cable;
 pub mod outside;
 
 pub use self::balancer::HealthSpec;
@@ -119,6 +120,8 @@ pub struct NetworkPortSpec {
     pub metadata_hop_limit: u8,
     /// The clients of its published names that may wake it. It is empty for all.
     pub wake_sources: Vec<IpPrefix>,
+    /// One for each further interface, in their order.
+    pub cables: Vec<cable::Cable>,
 }
 
 impl NetworkPortSpec {
@@ -435,6 +438,7 @@ fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
         bandwidth_mbit: wire.bandwidth_mbit_per_second,
         metadata_without_token: wire.metadata_without_token,
         metadata_hop_limit: wire.metadata_hop_limit.try_into().unwrap_or_default(),
+        cables: cable::check(&wire.cables)?,
         image: wire.image_id.parse().ok(),
         wake_sources: wire
             .wake_sources

@@ -5,13 +5,16 @@
 //! external changes. The host's own rules are restored as soon as the kernel reports a change of
 //! rules or addresses.
 
+mod edges;
 mod overlay;
 mod report;
+mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::segment;
 use nube_proto::agent::v1::Hello;
 use nube_proto::agent::v1::NetworkChanges;
 use nube_proto::agent::v1::agent_message::Message;
@@ -79,6 +82,7 @@ struct Configured {
     guests: Present,
     closed: Closed,
     installed: Option<Installed>,
+    segments: segment::plan::Plan,
     /// False after a later change has failed, perhaps halfway.
     is_complete: bool,
 }
@@ -104,6 +108,7 @@ pub struct Task {
     /// Whether the latest list of networks has been stored.
     is_stored: bool,
     overlay: overlay::History,
+    segments: segments::Applied,
 }
 
 impl Task {
@@ -129,6 +134,7 @@ impl Task {
             failure: None,
             is_stored: true,
             overlay: overlay::History::default(),
+            segments: segments::Applied::default(),
         };
         task.learn(&stored);
         task
@@ -202,6 +208,7 @@ impl Task {
     /// Makes the next pass compare everything with the kernel's state.
     fn forget_configured(&mut self) {
         self.configured.clear();
+        self.segments = segments::Applied::default();
         self.held = None;
         self.host = None;
         self.parts.hosts.check_again();
@@ -272,6 +279,7 @@ impl Task {
             is_complete &= self.done("withdraw elastic addresses", withdrawn);
         }
         is_complete &= self.settle_networks(&by_number, &host).await;
+        is_complete &= self.settle_segments().await;
         if self.host.as_ref() != Some(&host) {
             let announced = self.parts.networks.announce(&host).await;
             match self.done("announce elastic addresses", announced) {
@@ -282,39 +290,6 @@ impl Task {
         self.check_targets(&by_number);
         self.report_sites();
         is_complete
-    }
-
-    /// Adds the networks whose edge this host is to `by_number`, and keeps their namespaces.
-    async fn hold_edges(&mut self, by_number: &mut BTreeMap<u32, Present>) -> bool {
-        let own = self.parts.hosts.own();
-        let specs = self.desired.specs().values();
-        let held =
-            specs.filter(|spec| own.is_some_and(|own| spec.outside.ways.edges.contains(&own)));
-        let held = BTreeSet::from_iter(held.map(|spec| spec.number));
-        for number in &held {
-            by_number.entry(*number).or_default();
-        }
-        if self.held.as_ref() == Some(&held) {
-            return true;
-        }
-        let guests = &self.parts.guests;
-        let has_guests = |number| {
-            guests
-                .borrow()
-                .values()
-                .any(|guest| guest.port.network_number == number)
-        };
-        let result = self
-            .parts
-            .networks
-            .hold(&held, self.held.take(), has_guests)
-            .await;
-        self.held = result.is_ok().then_some(held);
-        self.host = None;
-        self.done(
-            "keep networks without guests",
-            result.map(|()| Changes::new()),
-        )
     }
 
     async fn settle_networks(
@@ -400,6 +375,9 @@ impl Task {
             guests: guests.clone(),
             closed: closed.clone(),
             installed: None,
+            segments: spec
+                .map(|spec| segment::plan::Plan::new(spec, self.parts.hosts.own(), guests))
+                .unwrap_or_default(),
             is_complete: true,
         };
         let mut before = self.configured.remove(&number);
@@ -434,16 +412,10 @@ impl Task {
                 .update(spec, self.parts.hosts.own(), installed.uplink());
         }
         if let Some(spec) = configured.spec.clone() {
-            let port = |(instance, guest): (&InstanceId, &Guest)| {
-                let local = LocalPort {
-                    tap: tap_name(*instance),
-                    guest: Arc::clone(&guest.spec),
-                    asked: Arc::clone(&guest.asked),
-                    started_ms: guest.started_ms,
-                };
-                (*instance, local)
-            };
-            let ports = guests.iter().map(port).collect();
+            let ports = guests
+                .iter()
+                .map(|(instance, guest)| (*instance, local_port(*instance, guest)))
+                .collect();
             let site = Site {
                 namespace,
                 spec,
@@ -477,6 +449,15 @@ fn ports(guests: &Present) -> BTreeMap<InstanceId, PortSpec> {
         .iter()
         .map(|(id, guest)| (*id, guest.port.clone()))
         .collect()
+}
+
+fn local_port(instance: InstanceId, guest: &Guest) -> LocalPort {
+    LocalPort {
+        tap: tap_name(instance),
+        guest: Arc::clone(&guest.spec),
+        asked: Arc::clone(&guest.asked),
+        started_ms: guest.started_ms,
+    }
 }
 
 fn owners(guests: &Present) -> Owners {

@@ -202,6 +202,7 @@ pub async fn ensure_ports(ports: Vec<(InstanceId, PortSpec)>) -> io::Result<()> 
             mac: port.mac,
             address: port.address,
             address_v6: port.address_v6,
+            confined_to: port.is_confined.then_some(port.gateway),
         });
         frames.put(spoof::TABLE, &name, &standing)?;
         links.up(index).await?;

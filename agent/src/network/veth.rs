@@ -28,6 +28,8 @@ const INTERFACE: &str = "eth0";
 pub struct Unplugged {
     instance: InstanceId,
     port: PortSpec,
+    /// The name of its interface.
+    name: String,
     /// Its network namespace.
     inside: OwnedFd,
     answer: oneshot::Sender<Result<(), DriverError>>,
@@ -43,12 +45,15 @@ impl Networks {
         &self,
         instance: InstanceId,
         port: &PortSpec,
+        name: Option<&str>,
         inside: OwnedFd,
     ) -> Result<(), DriverError> {
+        let name = name.unwrap_or(INTERFACE).to_owned();
         let (answer, answered) = oneshot::channel();
         lock(&self.unplugged).push(Unplugged {
             instance,
             port: port.clone(),
+            name: name.clone(),
             inside: inside.try_clone().map_err(fault)?,
             answer,
         });
@@ -77,7 +82,7 @@ impl Networks {
         drop(policy);
         answered.await.map_err(fault)??;
         let port = port.clone();
-        run_in(Some(inside), move || block_on(settle_in(port)))
+        run_in(Some(inside), move || block_on(settle_in(port, name)))
             .await
             .map_err(fault)
     }
@@ -94,16 +99,21 @@ impl Networks {
         self.make_home(&first.port, policy).await?;
         let peers = requests.iter().map(|request| {
             let peer = request.inside.try_clone()?;
-            Ok((request.instance, request.port.clone(), peer))
+            Ok((
+                request.instance,
+                request.port.clone(),
+                request.name.clone(),
+                peer,
+            ))
         });
         let peers: Vec<_> = peers.collect::<io::Result<_>>().map_err(fault)?;
         let make = move || async move {
             let links = Links::open()?;
             let mut ports = Vec::new();
-            for (instance, port, peer) in peers {
+            for (instance, port, peer_name, peer) in peers {
                 let name = tap_name(instance);
                 unplug(&links, &name).await?;
-                links.add_veth(&name, INTERFACE, peer.as_fd()).await?;
+                links.add_veth(&name, &peer_name, peer.as_fd()).await?;
                 ports.push((instance, port));
             }
             ensure_ports(ports).await
@@ -122,19 +132,25 @@ fn lock(waiting: &Mutex<Vec<Unplugged>>) -> MutexGuard<'_, Vec<Unplugged>> {
 }
 
 /// In the container's namespace: configures what a VM would get from DHCP.
-async fn settle_in(port: PortSpec) -> io::Result<()> {
+async fn settle_in(port: PortSpec, name: String) -> io::Result<()> {
     let links = Links::open()?;
     links.up(links.require("lo").await?).await?;
-    let index = links.require(INTERFACE).await?;
+    let index = links.require(&name).await?;
     links.shape(index, port.mac, port.mtu).await?;
-    set_sysctl(&format!("ipv6/conf/{INTERFACE}/accept_ra"), "0")?;
+    set_sysctl(&format!("ipv6/conf/{name}/accept_ra"), "0")?;
     // As under Docker: images that do not run as root listen on port 80.
     set_sysctl("ipv4/ip_unprivileged_port_start", "0")?;
-    links
-        .address(index, port.address, port.prefix_length)
-        .await?;
+    let prefix_length = if port.is_confined {
+        32
+    } else {
+        port.prefix_length
+    };
+    links.address(index, port.address, prefix_length).await?;
     links.up(index).await?;
     links.route_to_link(port.gateway.into(), index).await?;
+    if port.is_confined {
+        return Ok(());
+    }
     links.route_default(port.gateway).await?;
     if let Some(address) = port.address_v6 {
         links.address_v6(index, address, 128).await?;

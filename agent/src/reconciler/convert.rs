@@ -3,6 +3,7 @@
 //! and ignores it.
 
 mod media;
+mod wiring;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -130,6 +131,7 @@ fn guest(
 ) -> Result<GuestSpec, String> {
     let hostname = Name::new(&spec.hostname).map_err(|e| format!("hostname: {e}"))?;
     check_limits(&spec)?;
+    let wiring = wiring::check(&spec)?;
     let hardware = hardware(spec.hardware.unwrap_or_default())?;
     let windows = (hardware.devices.os == Os::Windows).then_some(Windows {
         password: spec.password,
@@ -146,7 +148,6 @@ fn guest(
     let datasource = windows
         .as_ref()
         .map_or(image_wire.datasource(), |_| Datasource::ConfigDrive);
-    let metadata_only = datasource == Datasource::Ec2;
     let without_token = datasource == Datasource::NocloudNet;
     let config_drive = datasource == Datasource::ConfigDrive;
     let login = login(&image_wire, spec.key_changes.unwrap_or_default())?;
@@ -173,7 +174,7 @@ fn guest(
             .backup_index
             .map(|index| blob("backup", Some(index)))
             .transpose()?,
-        metadata_only,
+        metadata_only: datasource == Datasource::Ec2,
         cold: spec.cold,
         without_token,
         requires_kvm: spec.requires_kvm,
@@ -190,6 +191,7 @@ fn guest(
             state: spec.tpm_state.to_vec(),
         }),
         windows,
+        wiring,
     };
     media::add(guest, spec.media)
 }
@@ -315,6 +317,7 @@ fn port(port: Port) -> Result<PortSpec, String> {
         .filter(|length| *length <= 32);
     Ok(PortSpec {
         is_eth0: port.is_eth0,
+        is_confined: port.confined,
         network: port.network_id.parse().map_err(|e| format!("{e}"))?,
         network_number: port.network_number,
         address: address(&port.address)?,
@@ -365,6 +368,7 @@ mod test {
                     ..Default::default()
                 }),
                 port: Some(Port {
+                    confined: false,
                     is_eth0: false,
                     network_id: "net-0000000000000001".to_owned(),
                     network_number: 1,

@@ -35,11 +35,16 @@ const QUIT_DEADLINE: Duration = Duration::from_secs(3);
 /// A killed process whose disk hangs cannot end before its disk answers.
 const KILL_DEADLINE: Duration = Duration::from_secs(20);
 
+/// The reason in the shutdown event of a container that is to be started again.
+pub const REBOOT_REASON: &str = "container-reboot";
+
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GuestExit {
     /// The guest shut down by itself or because its power button was pressed.
     PoweredOff,
+    /// A container has rebooted itself, and needs a new network namespace for that.
+    Rebooted,
     /// The process ended in another way, which the text describes.
     Crashed(String),
 }
@@ -403,6 +408,7 @@ impl RunWatch {
             Some((_, reason)) if reason == "guest-panic" => {
                 GuestExit::Crashed("the guest's kernel panicked".to_owned())
             }
+            Some((true, reason)) if reason == REBOOT_REASON => GuestExit::Rebooted,
             Some((true, _)) => GuestExit::PoweredOff,
             Some((false, reason)) => {
                 GuestExit::Crashed(format!("the VM was stopped from the host: {reason}"))

@@ -23,6 +23,9 @@ pub struct SleepSettings {
     wake: bool,
     until_woken: bool,
     acknowledged: u64,
+    /// The instance sleeps with its lab, so being idle is only reported.
+    #[serde(default)]
+    pub with_lab: bool,
     /// This is `None` if the cluster has nothing about this instance's sleep. It is never on disk.
     #[serde(skip)]
     pub key: Option<[u8; 32]>,
@@ -44,6 +47,7 @@ impl SleepSettings {
             wake: sleep.wake,
             until_woken: sleep.until_woken,
             acknowledged: sleep.acknowledged,
+            with_lab: sleep.with_lab,
             key: sleep.key[..].try_into().ok(),
         };
         Some((desired.instance_id.parse().ok()?, orders))
@@ -91,6 +95,7 @@ impl Journal {
             entry.request = request;
             entry.problem = String::new();
             entry.is_brief = false;
+            entry.is_idle = false;
             change(entry);
         });
     }

@@ -192,11 +192,29 @@ impl Status {
         Some(idle_time.saturating_sub(self.last_use.at.elapsed()))
     }
 
-    pub fn should_sleep(&self) -> bool {
-        let is_idle = self.holds.is_empty()
+    fn is_idle(&self) -> bool {
+        self.holds.is_empty()
             && !self.journal.is_full()
             && self.not_before <= Instant::now()
-            && (self.journal.last.is_brief || self.idle_left() == Some(Duration::ZERO));
+            && (self.journal.last.is_brief || self.idle_left() == Some(Duration::ZERO))
+    }
+
+    /// Journals that a lab's server has become idle or busy. The leader decides when the lab sleeps.
+    pub fn report_idleness(&mut self) {
+        let journal = &self.journal;
+        if !journal.orders.with_lab || journal.last.is_brief || journal.request().is_some() {
+            return;
+        }
+        let is_idle = journal.orders.runs && self.is_idle();
+        if is_idle != journal.last.is_idle {
+            self.journal.add(now_ms(), |entry| entry.is_idle = is_idle);
+            self.is_dirty = true;
+        }
+    }
+
+    pub fn should_sleep(&self) -> bool {
+        let decides_alone = !self.journal.orders.with_lab || self.journal.last.is_brief;
+        let is_idle = decides_alone && self.is_idle();
         // The host's work defers even the owner's request, which in turn overrides being idle.
         self.journal.orders.runs
             && !self.holds.iter().any(Cause::is_work)
@@ -219,6 +237,9 @@ impl Status {
     pub fn awake_because(&self) -> String {
         if let Some(cause) = self.holds.iter().max() {
             return cause.text().to_owned();
+        }
+        if self.journal.last.is_idle {
+            return "another server of its lab is in use".to_owned();
         }
         let left = self
             .idle_left()

@@ -193,6 +193,7 @@ mod test {
             address_v6: None,
             network_name: String::new(),
             is_eth0: false,
+            is_confined: false,
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod host_failure;
 pub(crate) mod identity;
 pub(crate) mod instance;
 pub(crate) mod instance_type;
+pub(crate) mod lab;
 pub(crate) mod launch;
 pub(crate) mod launch_template;
 pub(crate) mod move_instance;

@@ -11,5 +11,6 @@ pub(crate) mod prefix_list;
 pub(crate) mod published_name;
 pub(crate) mod route;
 pub(crate) mod security_group;
+pub(crate) mod segment;
 pub(crate) mod subnet;
 pub(crate) mod uplink;

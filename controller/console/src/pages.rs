@@ -60,6 +60,8 @@ pub fn routes() -> Vec<Route> {
         network::route_table::routes,
         network::nat_gateway::routes,
         network::prefix_list::routes,
+        network::segment::routes,
+        compute::lab::routes,
         compute::launch_template::routes,
         storage::snapshot::routes,
         identity::ssh_key::routes,

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use nube_proto::agent::v1::FurtherInterface;
 use nube_proto::agent::v1::{
     Desired, DesiredInstance, InstanceSpec, KeyChanges, Media, Port, WarmImages,
 };
@@ -11,6 +12,7 @@ use nube_proto::machine;
 use nube_state::cluster::operation::moves;
 use nube_state::cluster::version;
 use nube_state::compute::instance::{keys, resize};
+use nube_state::compute::lab;
 use nube_state::compute::{hardware, instance_type};
 use nube_state::network::subnet;
 use nube_state::network::uplink;
@@ -280,7 +282,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
     let size = state.instance_types.get(&instance.instance_type);
     let limits = size.and_then(|size| size.disk_limits).unwrap_or_default();
     Some(InstanceSpec {
-        hostname: instance.name.to_string(),
+        hostname: instance.hostname().to_string(),
         project_id: instance.project.to_string(),
         vcpus: instance.vcpus,
         memory_mib: instance.memory.0,
@@ -296,6 +298,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             gateway: subnet::gateway(range).to_string(),
             mac_address: convert::mac_text(instance.mac),
             mtu: instance.mtu(),
+            confined: instance.is_confined(),
             ipv6_address: instance.ipv6().to_string(),
             network_name: network.name().to_owned(),
             // Only the imports of cluster versions 1 and 2 rename it. A guest that resumes from a
@@ -329,10 +332,21 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
 /// The part of a specification that is about virtual hardware.
 fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec {
     let boot = hardware::boot_of(state, instance);
+    let interfaces = instance
+        .interfaces()
+        .iter()
+        .enumerate()
+        .map(|(position, interface)| FurtherInterface {
+            name: instance.interface_name(position),
+            mac_address: convert::mac_text(interface.mac),
+        });
     let mut spec = InstanceSpec {
         hardware: instance.hardware.map(Into::into),
         uefi_variables: boot.uefi_variables.into(),
         disk_generation: instance.disk_generation.unwrap_or_default(),
+        interfaces: interfaces.collect(),
+        routed_interface: instance.routed_interface_name().unwrap_or_default(),
+        network_admin: lab::settings::is_network_admin(state, instance),
         ..InstanceSpec::default()
     };
     if boot.devices.tpm.is_on() {

@@ -5,6 +5,7 @@ mod outside;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use nube_proto::agent::v1::Cable;
 use nube_proto::agent::v1::StatusRange;
 use nube_proto::agent::v1::{
     DesiredListener, DesiredLoadBalancer, DesiredNetwork, DesiredNetworks, DesiredSecurityGroup,
@@ -12,9 +13,11 @@ use nube_proto::agent::v1::{
     OverlayHost, desired_security_rule,
 };
 use nube_proto::networks::assemble;
+use nube_state::DesiredState;
 use nube_state::change_log::Item;
 use nube_state::identity::class::exam;
 use nube_state::network::security_group::{Direction, Peer};
+use nube_state::network::segment::wiring::Interface;
 use nube_state::network::uplink::{self, external};
 use nube_state::network::{address, load_balancer, network, route_table, security_group, subnet};
 use nube_state::{Instance, LoadBalancer, Network, SecurityRule, State};
@@ -150,6 +153,7 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
         metadata_hop_limit: behavior.metadata_hop_limit.map_or(0, u32::from),
         node: instance.node.0,
         image_id: instance.image.to_string(),
+        cables: cables(state, instance),
         wake_sources: wake_sources.iter().map(ToString::to_string).collect(),
         security_group_ids: security_group::ids_of(instance)
             .map(|id| id.to_string())
@@ -167,6 +171,20 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
         addresses: Vec::from_iter(elastic),
         hosts: Vec::from_iter(host(state, instance.node)),
     }
+}
+
+/// An instance that is being deleted has no cables, because its segments may be gone already.
+fn cables(state: &State, instance: &Instance) -> Vec<Cable> {
+    if instance.desired == DesiredState::Deleted {
+        return Vec::new();
+    }
+    let cable = |interface: &Interface| {
+        Some(Cable {
+            segment_number: state.segments.get(&interface.segment)?.number,
+            unplugged: interface.is_unplugged,
+        })
+    };
+    instance.interfaces().iter().map_while(cable).collect()
 }
 
 /// The groups of the network's ports and load balancers. Others that their rules refer to come

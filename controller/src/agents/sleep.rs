@@ -26,6 +26,7 @@ pub fn desired(state: &State, secret: &Secret, instance: &Instance) -> Option<De
         wake: record.request == Request::Wake,
         until_woken: record.request == Request::SleepUntilWoken,
         acknowledged: record.last.sequence,
+        with_lab: instance.member().is_some(),
         key: secret.sleep_key(instance.id).to_vec().into(),
     })
 }
@@ -49,6 +50,7 @@ pub fn next_entries(state: &State, node: NodeId, report: &SleepReport) -> Option
             problem: cut(&reported.problem, REASON_BYTES_MAX),
             request: reported.request,
             is_brief: reported.brief,
+            is_idle: reported.idle,
             lacks_guest_agent: reported.without_guest_agent,
         };
         Some((id, (epoch, entry)))

@@ -5,6 +5,7 @@ pub mod clone;
 pub mod exec;
 pub mod instance;
 pub mod instance_type;
+pub(crate) mod lab;
 pub mod launch;
 pub(crate) mod launch_template;
 pub(crate) mod metrics;

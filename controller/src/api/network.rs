@@ -10,5 +10,6 @@ pub(crate) mod prefix_list;
 pub(crate) mod published_name;
 pub(crate) mod route;
 pub mod security_group;
+pub(crate) mod segment;
 pub mod subnet;
 pub(crate) mod uplink;

@@ -90,7 +90,25 @@ pub fn review_launch(request: &v1::LaunchInstancesRequest, applied: &Applied<'_>
         if_user_data_is_ignored(&request.user_data, image);
     }
     if_unreachable(applied.state, instance);
+    if_network_is_fixed(applied.state, instance);
     if_nothing_to_restore(applied.state, instance);
+}
+
+/// Warns of a container that cannot give its further interfaces an address.
+pub fn if_network_is_fixed(state: &State, instance: &Instance) {
+    let is_container = state
+        .images
+        .get(&instance.image)
+        .is_some_and(Image::is_for_containers);
+    if is_container
+        && !instance.interfaces().is_empty()
+        && !nube_state::compute::lab::settings::is_network_admin(state, instance)
+    {
+        add(crate::api::compute::lab::why_not_allowed(
+            state,
+            instance.project,
+        ));
+    }
 }
 
 /// Warns of the policy `restore` for an instance that no schedule backs up.

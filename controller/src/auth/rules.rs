@@ -53,6 +53,8 @@ const ASSISTED: &[(&str, Assisting)] = &[
     ("/nube.v1.InstanceService/StartInstance", Assisting::InChild),
     ("/nube.v1.InstanceService/WakeInstance", Assisting::InChild),
     ("/nube.v1.InstanceService/WatchInstance", Assisting::InChild),
+    ("/nube.v1.LabService/GetLab", Assisting::InChild),
+    ("/nube.v1.LabService/ListLabs", Assisting::InChild),
     ("/nube.v1.VmService/OpenScreen", Assisting::InChild),
 ];
 

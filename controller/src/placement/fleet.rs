@@ -13,6 +13,13 @@ use nube_types::ability::Ability;
 
 use crate::placement;
 
+/// The abilities that [`uplink::why_unsuitable`] asks for.
+const NETWORK_ABILITIES: [Ability; 3] = [
+    Ability::ServesUplink,
+    Ability::ServesNetworkOptions,
+    Ability::CarriesSegments,
+];
+
 /// The hosts as of one view.
 #[derive(Default)]
 pub struct Hosts(Mutex<Kept>);
@@ -26,7 +33,8 @@ pub struct Kept {
     revision: u64,
     nodes: Table<Node>,
     used: OrdMap<NodeId, NodeUse>,
-    old_agents: BTreeSet<NodeId>,
+    /// The hosts that lack each of [`NETWORK_ABILITIES`].
+    old_agents: [BTreeSet<NodeId>; NETWORK_ABILITIES.len()],
 }
 
 impl Hosts {
@@ -42,10 +50,13 @@ impl Hosts {
 
 impl Kept {
     /// Whether `lacks`, a test of [`uplink::why_unsuitable`], holds for any host. It visits only
-    /// the hosts that lack an interface and one with an old agent, since those all lack the same.
+    /// the hosts that lack an interface, and one of those that lack each ability.
     pub fn any_lacks(&self, state: &State, lacks: impl Fn(&Node) -> bool) -> bool {
-        let suspects =
-            uplink::hosts_lacking_interfaces(state).chain(self.old_agents.first().copied());
+        let old_agents = self
+            .old_agents
+            .iter()
+            .filter_map(|hosts| hosts.first().copied());
+        let suspects = uplink::hosts_lacking_interfaces(state).chain(old_agents);
         suspects.filter_map(|id| state.nodes.get(&id)).any(lacks)
     }
 
@@ -57,10 +68,12 @@ impl Kept {
         changed.extend(table::differences(&self.used, used));
         for id in changed {
             let node = state.nodes.get(&id);
-            match node.is_some_and(|node| !node.trust.gone && !node.can(Ability::ServesUplink)) {
-                true => self.old_agents.insert(id),
-                false => self.old_agents.remove(&id),
-            };
+            for (ability, lacking) in NETWORK_ABILITIES.into_iter().zip(&mut self.old_agents) {
+                match node.is_some_and(|node| !node.trust.gone && !node.can(ability)) {
+                    true => lacking.insert(id),
+                    false => lacking.remove(&id),
+                };
+            }
             match node {
                 Some(node) => self.fleet.upsert(placement::host(state, node)),
                 None => drop(self.fleet.remove(id)),

@@ -6,6 +6,7 @@ pub mod cluster;
 mod image;
 mod instance;
 pub mod invoice;
+pub mod lab;
 mod network;
 pub mod published_name;
 mod reason;
@@ -440,6 +441,8 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         }
         Watched::NatGateway(record) => Object::NatGateway(nat_gateway(view, record)),
         Watched::PrefixList(record) => Object::PrefixList(prefix_list(view, record)),
+        Watched::Segment(record) => Object::Segment(lab::segment(view, record)),
+        Watched::Lab(record) => Object::Lab(lab::lab(view, record, sees_hosts)),
         Watched::LaunchTemplate(record) => Object::LaunchTemplate(launch_template(view, record)),
         Watched::RouteTable(record) => Object::RouteTable(route_table(view, record)),
         Watched::LoadBalancer(record) => Object::LoadBalancer(load_balancer(view, record)),

@@ -6,12 +6,12 @@ mod list;
 mod parameters;
 
 pub use envelope::{Envelope, Request};
+pub(crate) use list::When;
 use list::commands;
 use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
-use nube_types::PublishedNameId;
 use nube_types::lineage::Mark;
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
@@ -20,6 +20,7 @@ use nube_types::{
     PrefixListId, PrincipalId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId,
     SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId,
 };
+use nube_types::{PublishedNameId, SegmentId};
 
 pub use self::parameters::*;
 use crate::billing::archive::ArchiveRows;
@@ -44,7 +45,7 @@ use crate::compute::eviction::{FenceNode, ReplaceInstance};
 use crate::compute::exec::NoteExec;
 use crate::compute::instance::resize::ResizeInstance;
 use crate::compute::{eviction, exec, instance, instance_type, scaling_group};
-use crate::compute::{launch_template, timetable};
+use crate::compute::{lab, launch_template, timetable};
 use crate::identity::invitation::{self, InvitationKey, Invite};
 use crate::identity::person::change::ChangePerson;
 use crate::identity::person::login::LogIn;
@@ -55,7 +56,7 @@ use crate::network::exposed_port::{self, ExposePort};
 use crate::network::{
     address, gateway, load_balancer, network, route_table, security_group, subnet,
 };
-use crate::network::{nat_gateway, prefix_list, proxy, published_name, uplink};
+use crate::network::{nat_gateway, prefix_list, proxy, published_name, segment, uplink};
 use crate::site::aws;
 use crate::site::mail::{self, ChangeMail};
 use crate::site::site::{self, RecordOrder};
@@ -67,14 +68,6 @@ use crate::storage::snapshot::CreateSnapshot;
 use crate::storage::upload::NoteUpload;
 use crate::storage::{damage, displaced, image, loss, restore, snapshot, stray, upload, volume};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
-
-/// Which state an audit record is built from. A command that deletes its resource needs the state
-/// before. Records are part of the state hash, so a command's choice never changes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    Before,
-    After,
-}
 
 commands! {
     /// The first entry of a cluster; refused when repeated.
@@ -397,7 +390,7 @@ commands! {
         => network::acl::set, After network::acl::note;
     160 since 2 UpdateAwsSettings(c: aws::AwsSettings) => aws::update, After aws::note;
     161 since 2 RequestSleep { 0 project: ProjectId, 1 id: InstanceId, 2 c: instance::sleep::Request }
-        => instance::sleep::request, After instance::sleep::note;
+        => lab::together::request, After instance::sleep::note;
     162 since 2 ReportSleep(c: instance::sleep::ReportSleep) => instance::sleep::report;
     163 since 3 StartRestore(c: StartRestore) => restore::start, After restore::note_start;
     164 since 3 ReportRestoreProgress { 0 id: OperationId, 1 done_bytes: u64, 2 total_bytes: u64 }
@@ -484,7 +477,7 @@ commands! {
     /// Takes the steps that are due for an exam, a collection or a replaced disk.
     206 since 4 AdvanceCoursework { 0 project: ProjectId } => class::advance;
     207 since 4 RecordHandout(c: class::handout::RecordHandout) => class::handout::record;
-    208 since 4 ResetSeat { 0 project: ProjectId, 1 replacement: class::reset::Replacement }
+    208 since 4 ResetSeat { 0 project: ProjectId, 1 replacement: class::reset::Replacement, 2 server: Option<InstanceId> }
         => class::reset::start, After class::reset::note;
     /// Ends a child now, and takes its people's access away. It is deleted after its grace time.
     209 since 4 RemoveSeat { 0 project: ProjectId }
@@ -497,4 +490,9 @@ commands! {
         => timetable::set, After timetable::note;
     212 since 4 AdvanceTimetable { 0 owner: timetable::Owner, 1 after: nube_types::TimestampMs, 2 next: timetable::Period }
         => timetable::advance;
+    213 since 4 ChangeSegment { 0 project: ProjectId, 1 id: SegmentId, 2 c: segment::Change }
+        => segment::change, Before segment::note;
+    214 since 4 SetCable(c: segment::wiring::SetCable) => segment::wiring::set_cable, After segment::wiring::note;
+    215 since 4 ChangeLab(c: Box<lab::change::ChangeLab>) => lab::change::change, Before lab::change::note;
+    216 since 4 ChangeLabSettings { 0 c: lab::settings::Change } => lab::settings::change, After lab::settings::note;
 }

@@ -14,6 +14,7 @@
 //!   agent reconnects.
 //! - An *eviction* is the cleanup that the old host owes for a replaced instance (`eviction`).
 //! - A *sleeping* instance is one that its host has suspended. Its state stays `running`.
+//! - A *lab* is several instances with their segments, which sleep and wake together (`lab`).
 //! - A *step* carries out the plan of a scaling group, which launches and removes its *members*.
 //!
 //! # Invariants
@@ -48,6 +49,7 @@ pub mod hardware;
 pub mod instance;
 pub mod instance_type;
 pub mod isolation;
+pub mod lab;
 pub mod launch_template;
 pub mod placement;
 pub mod scaling_group;

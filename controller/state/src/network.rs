@@ -19,6 +19,8 @@
 //!   `nat_gateway`).
 //! - A *published name* is a DNS name that leads to an instance or a load balancer, through the
 //!   *proxy* on one edge (`published_name`, `proxy`).
+//! - A *segment* is plain Ethernet between the *further interfaces* of a network's instances. An
+//!   instance is *confined* if its port leads only to its host (`segment`).
 //! - A *claim* is the address or key that a host uses on the overlay, which carries guest traffic
 //!   between hosts (`overlay`).
 //!
@@ -56,5 +58,6 @@ pub mod proxy;
 pub mod published_name;
 pub mod route_table;
 pub mod security_group;
+pub mod segment;
 pub mod subnet;
 pub mod uplink;

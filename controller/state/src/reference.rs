@@ -179,7 +179,7 @@ fn refusal(
         (Kind::Image, "volumes" | "backups", None) => {
             format!("is needed to boot {foreign_count} {table} of other projects")
         }
-        (Kind::Image, "volumes" | "backups", Some(_)) => {
+        (Kind::Image, "volumes" | "backups" | "labs", Some(_)) => {
             let names = listed(own_users);
             format!("is needed to boot these {table}: {names}; delete them first")
         }
@@ -218,6 +218,8 @@ pub(crate) fn listed(mut names: Vec<String>) -> String {
 fn exists(state: &State, project: Option<ProjectId>, (kind, digits): Target) -> bool {
     match kind {
         Kind::Image => state.images.get(&ImageId(digits)).is_some(),
+        Kind::Segment => state.segments.get(&nube_types::SegmentId(digits)).is_some(),
+        Kind::Lab => state.labs.get(&nube_types::LabId(digits)).is_some(),
         Kind::Principal => state.principals.get(&PrincipalId(digits)).is_some(),
         _ => project.is_some_and(|project| label::find(state, project, kind, digits).is_ok()),
     }

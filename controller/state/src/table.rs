@@ -204,11 +204,15 @@ impl<R: Record> Table<R> {
         into.append(&mut self.changes);
     }
 
-    /// The records that block or guard the target.
-    pub(crate) fn users(&self, target: Target) -> impl Iterator<Item = (Referrer, OnDelete)> {
+    /// Returns the records that block or guard the target, in key order.
+    pub(crate) fn blocking(&self, target: Target) -> impl Iterator<Item = &R> {
         let keys = self.users.get(&target).into_iter().flatten();
-        keys.filter_map(move |key| {
-            let record = self.records.get(key)?;
+        keys.filter_map(|key| self.records.get(key))
+    }
+
+    /// Names the records that block or guard the target.
+    pub(crate) fn users(&self, target: Target) -> impl Iterator<Item = (Referrer, OnDelete)> {
+        self.blocking(target).filter_map(move |record| {
             let mut references = record.references().into_iter();
             let blocking =
                 references.find(|reference| reference.target == target && reference.may_block())?;

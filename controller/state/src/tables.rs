@@ -28,6 +28,8 @@ use crate::compute::eviction::Eviction;
 use crate::compute::instance::Instance;
 use crate::compute::instance::keys::RevokedKeys;
 use crate::compute::instance_type::InstanceType;
+use crate::compute::lab::Lab;
+use crate::compute::lab::settings::LabSettings;
 use crate::compute::launch_template::{LaunchTemplate, TemplateVersion};
 use crate::compute::placement::Placement;
 use crate::compute::scaling_group::{GroupMember, ScalingGroup};
@@ -56,6 +58,7 @@ use crate::network::published_name::PublishedName;
 use crate::network::published_name::claim::NameClaim;
 use crate::network::route_table::RouteTable;
 use crate::network::security_group::SecurityGroup;
+use crate::network::segment::Segment;
 use crate::network::subnet::Subnet;
 use crate::network::uplink::Uplink;
 use crate::request::RememberedRequest;
@@ -240,6 +243,9 @@ tables! {
     74: classes: Class;
     75: coursework: Coursework;
     76: timetables: InstanceTimetable;
+    77: segments: Segment, watched;
+    78: labs: Lab, watched;
+    79: lab_settings: LabSettings;
 }
 
 impl State {

@@ -86,6 +86,8 @@ enum Name {
     Class,
     /// Collecting a file from 30 containers, compared with one copy after the other
     Collection,
+    /// Labs compared with plain containers, and a segment with a Linux bridge
+    Labs,
     /// Requests through a published name, and publishing among 5,000 names
     Names,
     /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
@@ -104,7 +106,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 29] = [
+const ALL: [Name; 30] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -126,6 +128,7 @@ const ALL: [Name; 29] = [
     Name::ScalingGroup,
     Name::Class,
     Name::Collection,
+    Name::Labs,
     Name::Names,
     Name::Neighbors,
     Name::Sleep,
@@ -160,6 +163,7 @@ impl Name {
             Self::ScalingGroup => "scaling-group",
             Self::Class => "class",
             Self::Collection => "collection",
+            Self::Labs => "labs",
             Self::Names => "names",
             Self::Neighbors => "neighbors",
             Self::Sleep => "sleep",
@@ -265,6 +269,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Network,
         Name::RemotePorts,
         Name::Collection,
+        Name::Labs,
         Name::Names,
         Name::Neighbors,
         Name::Sleep,
@@ -279,6 +284,9 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
     }
     if names.iter().any(|name| contains.contains(name)) {
         image("micro-container")?;
+    }
+    if names.contains(&Name::Labs) {
+        image("network-lab")?;
     }
     Ok(())
 }

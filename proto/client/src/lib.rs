@@ -15,6 +15,7 @@ pub mod error;
 pub mod event;
 pub mod guest;
 pub mod instance;
+pub mod lab;
 mod link;
 pub mod listing;
 pub mod package;

@@ -37,6 +37,8 @@ fn command_for(kind: Kind) -> &'static str {
         Kind::PublishedName => "publish",
         Kind::Uplink => "uplink show",
         Kind::NatGateway => "nat-gateway list",
+        Kind::Lab => "lab list",
+        Kind::Segment => "segment list",
         Kind::PrefixList => "prefix-list list",
         Kind::LaunchTemplate => "launch-template list",
     }

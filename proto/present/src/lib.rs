@@ -12,6 +12,7 @@ pub mod health;
 pub mod instance;
 pub mod invoice;
 pub mod json;
+pub mod lab;
 pub mod metrics;
 pub mod network_map;
 pub mod placement;

@@ -24,6 +24,8 @@ pub fn summary(object: &Object) -> (&str, Value) {
         Object::LoadBalancer(balancer) => (&balancer.name, balancer.summary()),
         Object::Network(network) => (&network.name, network.summary()),
         Object::NatGateway(gateway) => (&gateway.name, gateway.summary()),
+        Object::Lab(lab) => (&lab.name, lab.summary()),
+        Object::Segment(segment) => (&segment.name, segment.summary()),
         Object::PrefixList(list) => (&list.name, list.summary()),
         Object::LaunchTemplate(template) => (&template.name, template.summary()),
         Object::Node(node) => (&node.name, node.summary()),

@@ -167,6 +167,7 @@ impl Cluster {
 /// Launches micro instances of [`IMAGE`].
 pub fn launch(project: ProjectId, ssh_keys: Vec<SshKeyId>, instances: Vec<NewInstance>) -> Command {
     Command::LaunchInstances(LaunchInstances {
+        segments: None,
         project,
         instance_type: "n1.micro".to_owned(),
         image: IMAGE,

@@ -25,6 +25,7 @@ mod fleet;
 mod floor;
 mod guest;
 mod images;
+mod labs;
 mod launch;
 mod light;
 mod load;
@@ -88,6 +89,8 @@ enum Part {
     ScalingGroup,
     Class,
     Collection,
+    /// Labs against plain containers, and a segment against a Linux bridge
+    Labs,
     /// Requests through a published name against HAProxy set up by hand, and publishing among many
     Names,
     /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
@@ -125,6 +128,7 @@ fn main() -> anyhow::Result<()> {
         Part::RemotePorts => runtime.block_on(remote_ports::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Collection => collection::run(args.quick)?,
+        Part::Labs => labs::run(args.quick)?,
         Part::Class => class::run(args.quick)?,
         Part::Names => names::run(args.quick)?,
         Part::Neighbors => neighbors::run(args.quick)?,

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod doctor;
 pub mod foreign;
 pub mod keys;
+pub mod lab;
 pub mod layout;
 pub mod listener;
 pub mod mirror;

@@ -80,6 +80,7 @@ pub(crate) fn desired() -> agent::v1::DesiredInstance {
         ..v1::Image::default()
     };
     let port = agent::v1::Port {
+        confined: false,
         is_eth0: false,
         network_id: "net-0000000000000001".to_owned(),
         network_number: 1,

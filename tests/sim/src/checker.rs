@@ -10,6 +10,7 @@ pub mod data;
 pub mod groups;
 mod hosts;
 pub mod hours;
+mod labs;
 mod networks;
 pub mod reference;
 pub mod registers;

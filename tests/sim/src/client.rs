@@ -6,6 +6,7 @@ mod children;
 mod classes;
 mod draw;
 pub mod groups;
+mod labs;
 mod names;
 pub mod networks;
 pub mod ops;

@@ -28,6 +28,9 @@ pub struct Cut {
     /// Use wrong data directories or a restore of the cluster, even if the seed has neither
     #[arg(long)]
     pub data: bool,
+    /// Use labs and segments, even if the seed has none
+    #[arg(long)]
+    pub labs: bool,
     /// Kinds of faults to disable, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = Faults::names())]
     pub without: Vec<String>,
@@ -70,6 +73,9 @@ impl Cut {
         }
         if self.data {
             options.push("--data".to_owned());
+        }
+        if self.labs {
+            options.push("--labs".to_owned());
         }
         if !self.without.is_empty() {
             options.push(format!("--without={}", self.without.join(",")));
@@ -283,6 +289,7 @@ mod test {
             mode: Some(Mode::Unlimited),
             harsh: true,
             data: true,
+            labs: true,
             restores: true,
             without: vec!["rot".to_owned(), "pauses".to_owned()],
             only_faults: Some(vec![0, 7, 12]),

@@ -8,6 +8,8 @@ use nube_state::cluster::operation::task::SILENCE_MS;
 use nube_state::cluster::operation::{self, Work};
 use nube_state::compute::instance::HostFailurePolicy;
 use nube_state::{DesiredState, Instance, InstanceState, State};
+use nube_types::NetworkId;
+use nube_types::ability::Ability;
 use nube_types::limits::TICK_MS;
 
 use crate::agent::Agent;
@@ -249,7 +251,15 @@ fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
             nube_types::Mib(size.disk.0 + nube_state::compute::instance::pinned::total(instance).0);
         let misfit = host.misfit(&used, size.vcpus, size.memory, disk);
         misfit.is_none()
+            && (host.can(Ability::CarriesSegments) || !needs_segments(state, instance.network))
     })
+}
+
+/// A network with a segment or a lab is only on hosts that carry segments.
+fn needs_segments(state: &State, network: NetworkId) -> bool {
+    let mut segments = state.segments.iter();
+    segments.any(|segment| segment.network == network)
+        || state.labs.iter().any(|lab| lab.network == network)
 }
 
 /// What the leader has yet to do with the instance on its own, if anything.

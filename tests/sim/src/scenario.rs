@@ -9,6 +9,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::clock::Calendar;
 use crate::cut::Cut;
+use crate::seeds;
 
 /// What must be true at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -146,6 +147,8 @@ pub struct Scenario {
     pub networks: bool,
     /// Clients also restore instances, and launch some that are restored when their host is lost.
     pub restores: bool,
+    /// Clients also use labs, segments and cables.
+    pub labs: bool,
     /// An operator recovers hosts that have lost data, and settles differences.
     pub data: bool,
     /// Controllers get no new faults during a host's outage. Each new leader waits for a long lease
@@ -193,6 +196,7 @@ impl Scenario {
             storage: false,
             networks: false,
             restores: false,
+            labs: false,
             data: false,
             spares_controllers: false,
             calendar: Calendar::default(),
@@ -218,19 +222,25 @@ impl Scenario {
                 skips_at_ms: Some(skips_at_ms),
             };
         }
-        scenario.edits = random.random_bool(0.4);
-        scenario.groups = random.random_bool(0.25);
-        scenario.storage = random.random_bool(0.35);
-        scenario.networks = random.random_bool(0.25);
-        scenario.drawn.stray_messages = random.random_bool(0.35);
-        if random.random_bool(0.15) || cut.restores {
-            scenario.add_restores(&mut random);
-        }
-        if random.random_bool(0.15) || cut.data {
-            scenario.add_data_faults(&mut random);
-        }
+        scenario.add_features(&mut random, cut);
         scenario.cut(cut);
         scenario
+    }
+
+    /// A new feature is drawn last, so that the others stay as they are for each seed.
+    fn add_features(&mut self, random: &mut StdRng, cut: &Cut) {
+        self.edits = random.random_bool(0.4);
+        self.groups = random.random_bool(0.25);
+        self.storage = random.random_bool(0.35);
+        self.networks = random.random_bool(0.25);
+        self.drawn.stray_messages = random.random_bool(0.35);
+        if random.random_bool(0.15) || cut.restores {
+            self.add_restores(random);
+        }
+        if random.random_bool(0.15) || cut.data {
+            self.add_data_faults(random);
+        }
+        self.labs = (random.random_bool(0.25) && !seeds::predates_labs(self.seed)) || cut.labs;
     }
 
     fn add_restores(&mut self, random: &mut StdRng) {

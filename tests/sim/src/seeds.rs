@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Seeds that once violated an invariant, one per line: `seed invariant cause`.
 const ARCHIVE: &str = include_str!("../archive.txt");
+/// The line of the archive that follows the seeds which failed before there were labs.
+const LABS_BEGIN: &str = "# The seeds above are older than labs, and run without them.";
 /// More seeds than can be run in a second.
 const PER_SECOND: u64 = 1_000;
 /// The number for 2020-01-01. Seeds from the clock start here.
@@ -30,6 +32,12 @@ pub fn archive() -> impl Iterator<Item = Archived> {
         let malformed = || panic!("tests/sim/archive.txt: `{line}` is not `seed invariant cause`");
         read(line).unwrap_or_else(malformed)
     })
+}
+
+/// Returns whether the seed was archived before there were labs, which would change its history.
+pub fn predates_labs(seed: u64) -> bool {
+    let older = ARCHIVE.lines().take_while(|line| *line != LABS_BEGIN);
+    older.filter_map(read).any(|known| known.seed == seed)
 }
 
 fn read(line: &'static str) -> Option<Archived> {
@@ -78,6 +86,7 @@ mod test {
             );
         }
         assert!(seen.len() >= 14, "{} seeds", seen.len());
+        assert!(ARCHIVE.lines().any(|line| line == LABS_BEGIN));
     }
 
     #[test]

@@ -1,10 +1,14 @@
-//! Connects to a guest from its gateway's address.
+//! Reaches a guest's interfaces: connects from its gateway's address, or records its frames.
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use nube_proto::agent::v1::CaptureTarget;
 use nube_types::InstanceId;
+use nube_types::limits::CAPTURE_SECONDS_MAX;
 use tokio::net::TcpSocket;
 
 use super::LocalDriver;
@@ -15,6 +19,23 @@ use crate::error::DriverError;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
 impl LocalDriver {
+    pub(super) async fn capture_frames(
+        &self,
+        instance: InstanceId,
+        request: CaptureTarget,
+    ) -> Result<BoxStream<'static, Bytes>, DriverError> {
+        let spec = self.record(instance)?.spec;
+        let tap = self
+            .host
+            .networks
+            .capture_segment(&spec, request.position as usize)
+            .await;
+        let tap = tap.map_err(|error| DriverError::host("capture frames", error))?;
+        Ok(tap.record(Duration::from_secs(
+            request.seconds.min(CAPTURE_SECONDS_MAX).into(),
+        )))
+    }
+
     /// Calls `connect` with a socket of the guest's gateway and the address of this port.
     pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
         &self,

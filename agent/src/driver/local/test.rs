@@ -19,6 +19,7 @@ use crate::network::scratch::Scratch;
 use crate::network::tenant;
 use crate::runtime::qemu::boot_snapshot::CGROUP as BUILDER;
 use crate::sandbox::record::Directory;
+use crate::sandbox::record::Record;
 use crate::sandbox::watch::GuestExit;
 use crate::sandbox::{Fence, socket};
 
@@ -138,6 +139,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
             mtu: 1400,
             address_v6: None,
             network_name: String::new(),
+            is_confined: false,
         },
         authorized_keys: vec!["ssh-ed25519 AAAA,file=/etc/shadow".to_owned()],
         user_data: Vec::new(),
@@ -159,6 +161,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         media: None,
         tpm: None,
         windows: None,
+        wiring: crate::guest::Wiring::default(),
     }
 }
 

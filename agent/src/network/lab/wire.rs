@@ -87,6 +87,7 @@ pub fn port(number: u32, last: u8) -> PortSpec {
         mtu: 1370,
         address_v6: Some(address_v6(network_id(number), address)),
         network_name: "lab".to_owned(),
+        is_confined: false,
     }
 }
 

@@ -147,6 +147,7 @@ fn port(number: u8) -> PortSpec {
         mtu: 1400,
         address_v6: None,
         network_name: String::new(),
+        is_confined: false,
     }
 }
 
@@ -188,6 +189,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
             bandwidth_mbit: 0,
             metadata_hop_limit: 0,
             metadata_without_token: false,
+            cables: Vec::new(),
         };
         (*instance, known)
     };

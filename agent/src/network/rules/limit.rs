@@ -9,6 +9,12 @@ use crate::host::nft::{Rules, Standing, Table};
 const TABLE: &str = "nube_limits";
 const BYTES_PER_MBIT: u64 = 125_000;
 
+/// Matches the packets beyond this rate. The kernel's bucket holds one second of traffic.
+pub fn over_bandwidth(mbit_per_s: u32) -> serde_json::Value {
+    let kib = u64::from(mbit_per_s) * BYTES_PER_MBIT / 1024;
+    json!({ "limit": { "rate": kib, "rate_unit": "kbytes", "per": "second", "inv": true } })
+}
+
 /// The limited taps of a network on this host, with their Mbit/s.
 pub struct Limits(Vec<(String, u32)>);
 
@@ -32,11 +38,8 @@ impl Limits {
             let mut taps = Vec::new();
             for (tap, mbit) in &self.0 {
                 let chain = format!("{link}_{tap}");
-                // The kernel's bucket holds one second of traffic.
-                let kib = u64::from(*mbit) * BYTES_PER_MBIT / 1024;
-                let over = json!({ "limit": { "rate": kib, "rate_unit": "kbytes", "per": "second", "inv": true } });
                 rules.chain(&chain);
-                rules.rule(&chain, vec![over, drop()]);
+                rules.rule(&chain, vec![over_bandwidth(*mbit), drop()]);
                 taps.push(json!([tap, goto(&chain)]));
             }
             let name = format!("by_{link}");

@@ -71,6 +71,8 @@ pub struct GuardedPort {
     pub address: Ipv4Addr,
     /// Link-local addresses are allowed too.
     pub address_v6: Option<Ipv6Addr>,
+    /// A confined guest may send only to this gateway, and to the metadata service.
+    pub confined_to: Option<Ipv4Addr>,
 }
 
 /// Returns the port's rules. The first rule that matches a frame decides.
@@ -101,7 +103,15 @@ fn ip4(frames: &mut Frames, port: &GuardedPort) {
         holds(Transport, 0, &DHCP_SERVER),
     ];
     frames.refuse("dhcp", from_dhcp_server);
-    frames.accept(from(port.address));
+    match port.confined_to {
+        None => frames.accept(from(port.address)),
+        Some(gateway) => {
+            for destination in [gateway, nube_types::net::METADATA, Ipv4Addr::BROADCAST] {
+                let to = holds(Network, IP4_DESTINATION_AT, &destination.octets());
+                frames.accept(from(port.address).into_iter().chain([to]));
+            }
+        }
+    }
     // A guest without an address may only broadcast DHCP requests.
     let dhcp_request = [
         holds(Network, IP4_DESTINATION_AT, &Ipv4Addr::BROADCAST.octets()),
@@ -128,7 +138,8 @@ fn arp(frames: &mut Frames, port: &GuardedPort) {
 fn ip6(frames: &mut Frames, port: &GuardedPort) {
     let from = |address: &[u8]| holds(Network, IP6_SOURCE_AT, address);
     frames.refuse("dhcp", [carries(UDP), holds(Transport, 0, &DHCP6_SERVER)]);
-    if let Some(address) = port.address_v6 {
+    let routed = port.address_v6.filter(|_| port.confined_to.is_none());
+    if let Some(address) = routed {
         // Most frames end here.
         frames.accept([not(carries(ICMP6)), from(&address.octets())]);
     }
@@ -136,7 +147,7 @@ fn ip6(frames: &mut Frames, port: &GuardedPort) {
         frames.refuse("ra", message(kind));
     }
     neighbours(frames, port);
-    if let Some(address) = port.address_v6 {
+    if let Some(address) = routed {
         frames.accept([from(&address.octets())]);
     }
     for server in [GATEWAY_V6, DHCP6_SERVERS] {

@@ -38,6 +38,7 @@ fn port(last: u8, host: Ipv4Addr) -> NetworkPortSpec {
         bandwidth_mbit: 0,
         metadata_hop_limit: 0,
         metadata_without_token: false,
+        cables: Vec::new(),
     }
 }
 
@@ -153,6 +154,7 @@ fn a_plan_has_a_way_to_each_port() {
         mtu: 1450,
         address_v6: None,
         network_name: "lab".to_owned(),
+        is_confined: false,
     };
     let guests = BTreeMap::from([(ONE, near)]);
     let uplink = Ipv4Addr::new(169, 254, 64, 1);
@@ -211,4 +213,52 @@ fn the_acl_decides_which_family_of_clients_a_name_lets_in() {
             expected
         );
     }
+}
+
+#[test]
+fn a_segment_reaches_and_admits_only_hosts_that_have_an_interface_on_it() {
+    use crate::network::guests::Guest;
+    use crate::network::segment::plan::Plan;
+    use crate::network::spec::cable::Cable;
+
+    let plug = |spec: &mut NetworkSpec, instance, segment, is_unplugged| {
+        spec.ports.get_mut(&instance).expect("port").cables = vec![Cable {
+            segment,
+            is_unplugged,
+        }];
+    };
+    let guest = Guest {
+        spec: crate::reconciler::plan::test::spec(ONE, 1).into(),
+        asked: std::sync::Arc::default(),
+        started_ms: None,
+        interfaces_made: 1,
+    };
+    let guests = BTreeMap::from([(ONE, guest)]);
+    let tunnels = |spec: &NetworkSpec| {
+        let plan = Plan::new(spec, Some(OWN), &guests);
+        Vec::from_iter(
+            plan.tunnels()
+                .map(|(segment, hosts)| (segment, hosts.clone())),
+        )
+    };
+    let mut spec = spec();
+    plug(&mut spec, ONE, 7, false);
+    plug(&mut spec, TWO, 7, false);
+    assert_eq!(tunnels(&spec), [(7, BTreeSet::from([FAR]))]);
+    plug(&mut spec, TWO, 8, false);
+    assert_eq!(tunnels(&spec), []);
+
+    plug(&mut spec, ONE, 8, true);
+    assert_eq!(
+        Plan::new(&spec, Some(OWN), &guests),
+        Plan::default(),
+        "unplugged"
+    );
+    plug(&mut spec, ONE, 8, false);
+    spec.ports.get_mut(&ONE).expect("port").local = false;
+    assert_eq!(
+        Plan::new(&spec, Some(OWN), &guests),
+        Plan::default(),
+        "moved away"
+    );
 }

@@ -15,6 +15,7 @@ use crate::network::spec::{NetworkPortSpec, NetworkSpec, Ports, SubnetSpec};
 pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
     let port = &guest.port;
     let of_port = NetworkPortSpec {
+        cables: Vec::new(),
         wake_sources: Vec::new(),
         name: Name::new(&guest.hostname).expect("a checked host name"),
         address: port.address,

@@ -37,6 +37,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
             mtu: 1450,
             address_v6: Some(format!("fd00:1::{number}").parse().expect("address")),
             network_name: "net".to_owned(),
+            is_confined: false,
         },
         authorized_keys: vec![
             "ssh-ed25519 AAAA a".to_owned(),
@@ -61,6 +62,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         media: None,
         tpm: None,
         windows: None,
+        wiring: crate::guest::Wiring::default(),
     }
 }
 

@@ -228,6 +228,10 @@ impl LocalInstance {
             (Phase::Running, GuestExit::PoweredOff) => {
                 self.phase = Phase::Stopped(Ending::PoweredOff);
             }
+            (Phase::Running, GuestExit::Rebooted) => {
+                self.rebooting = true;
+                self.went_down();
+            }
             (Phase::Running, GuestExit::Crashed(how)) => {
                 self.phase = Phase::Failed(Failure {
                     verb: None,

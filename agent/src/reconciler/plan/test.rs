@@ -47,6 +47,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
             mtu: 1450,
             address_v6: None,
             network_name: String::new(),
+            is_confined: false,
         },
         authorized_keys: vec![],
         user_data: vec![],
@@ -68,6 +69,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         media: None,
         tpm: None,
         windows: None,
+        wiring: crate::guest::Wiring::default(),
     }
 }
 

@@ -33,6 +33,10 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
+/// What a container gets besides, if the operator lets it configure its network. FRR does not start
+/// without `CAP_SYS_ADMIN`. The seccomp filter still refuses mounts, namespaces and BPF.
+const NETWORK_CAPABILITIES: [&str; 3] = ["CAP_NET_ADMIN", "CAP_NET_BROADCAST", "CAP_SYS_ADMIN"];
+
 /// Paths that reveal or affect the host.
 const MASKED: [&str; 14] = [
     "/proc/acpi",
@@ -50,11 +54,12 @@ const MASKED: [&str; 14] = [
     "/sys/firmware",
     "/sys/kernel",
 ];
+const SYSCTLS: &str = "/proc/sys";
 const READ_ONLY: [&str; 5] = [
     "/proc/bus",
     "/proc/fs",
     "/proc/irq",
-    "/proc/sys",
+    SYSCTLS,
     "/proc/sysrq-trigger",
 ];
 
@@ -95,6 +100,9 @@ pub enum First<'a> {
 /// `config.json` of the runtime's bundle.
 pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
     let mut config = system_config(order);
+    if order.is_network_admin {
+        open_network(&mut config)?;
+    }
     match first {
         First::Program(program) => {
             program.describe(&mut config["process"])?;
@@ -112,6 +120,22 @@ pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
         }
     }
     Ok(config)
+}
+
+/// Adds the capabilities for the container's network, and makes only its network sysctls writable.
+fn open_network(config: &mut Value) -> io::Result<()> {
+    let capabilities = [&CAPABILITIES[..], &NETWORK_CAPABILITIES].concat();
+    for set in ["bounding", "effective", "permitted"] {
+        config["process"]["capabilities"][set] = json!(capabilities);
+    }
+    let others = READ_ONLY.into_iter().filter(|path| *path != SYSCTLS);
+    let mut read_only = Vec::from_iter(others.map(std::path::PathBuf::from));
+    for entry in fs::read_dir(SYSCTLS)? {
+        let path = entry?.path();
+        read_only.extend((!path.ends_with("net")).then_some(path));
+    }
+    config["linux"]["readonlyPaths"] = json!(read_only);
+    Ok(())
 }
 
 fn is_below_run(path: &str) -> bool {
@@ -237,6 +261,7 @@ mod test {
                 .gauges("none")
                 .expect("this host has cgroups"),
             cgroup: None,
+            is_network_admin: false,
         };
         let config = config(&order, First::Systemd).expect("a system");
         // A runtime would ignore a misspelled key.
@@ -258,6 +283,20 @@ mod test {
         for kind in ["pid", "ipc", "uts", "mount", "cgroup", "user", "network"] {
             assert!(kinds.contains(&kind), "{kind} is the host's");
         }
+        let is_open = |config: &Value| {
+            config["process"]["capabilities"]
+                .to_string()
+                .contains("NET_ADMIN")
+        };
+        let order = Order {
+            is_network_admin: true,
+            ..order
+        };
+        let open = super::config(&order, First::Systemd).expect("a system");
+        assert!(is_open(&open) && !is_open(&config));
+        let read_only = open["linux"]["readonlyPaths"].to_string();
+        assert!(read_only.contains("/proc/sys/kernel") && !read_only.contains("/proc/sys/net"));
+
         let text = text(&order, "resolv.conf").expect("a text");
         assert_eq!(
             text,

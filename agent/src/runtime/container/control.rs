@@ -34,7 +34,16 @@ pub fn answer(line: &[u8]) -> (String, Option<Order>) {
 
 /// The event for a container that has shut itself down.
 pub fn switched_off() -> String {
-    let data = json!({ "guest": true, "reason": "guest-shutdown" });
+    shutdown("guest-shutdown")
+}
+
+/// The event for a container that the agent should start again.
+pub fn ended_for_reboot() -> String {
+    shutdown(crate::sandbox::watch::REBOOT_REASON)
+}
+
+fn shutdown(reason: &str) -> String {
+    let data = json!({ "guest": true, "reason": reason });
     format!("{}\n", json!({ "event": "SHUTDOWN", "data": data }))
 }
 

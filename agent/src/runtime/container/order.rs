@@ -23,6 +23,8 @@ pub struct Order {
     pub machine_uuid: String,
     /// DNS search domain.
     pub domain: Option<String>,
+    /// The container may configure its network.
+    pub is_network_admin: bool,
     /// Seed files, from `guest::seed`.
     pub seed: Vec<(String, Vec<u8>)>,
     /// The size that the container sees in `/proc`.

@@ -116,19 +116,25 @@ fn supervise(order: RawFd) -> io::Result<()> {
             end = await_restart(&mut console, &mut view, pause)?;
         }
         match end {
-            End::Restarted => console.send_event(&control::restarted()),
-            End::SwitchedOff => {
-                root::release()?;
-                console.send_event(&control::switched_off());
-                return Ok(());
+            // What a container has changed in its network would outlast a restart in the same namespace.
+            End::Restarted if program.is_some() || !order.is_network_admin => {
+                console.send_event(&control::restarted())
             }
-            End::Killed => return root::release(),
-            End::Failed(reason) => {
-                root::release()?;
-                return Err(io::Error::other(reason));
-            }
+            end => return conclude(&mut console, end),
         }
     }
+}
+
+/// Releases the container's root, and tells the agent how it has ended.
+fn conclude(console: &mut Console, end: End) -> io::Result<()> {
+    root::release()?;
+    match end {
+        End::Restarted => console.send_event(&control::ended_for_reboot()),
+        End::SwitchedOff => console.send_event(&control::switched_off()),
+        End::Killed => {}
+        End::Failed(reason) => return Err(io::Error::other(reason)),
+    }
+    Ok(())
 }
 
 /// Shows the runtime's program read-only, so that no container can overwrite it through

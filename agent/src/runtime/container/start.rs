@@ -30,9 +30,16 @@ pub struct Unconnected {
 impl Unconnected {
     /// Creates the port, which lasts for one run, and lets the container start.
     pub async fn connect(mut self, host: &Host, spec: &GuestSpec) -> Result<(), DriverError> {
-        host.networks
-            .plug(spec.instance, &spec.port, self.inside)
-            .await?;
+        let inside = self.inside.try_clone().map_err(fault("make port"))?;
+        let name = spec.wiring.routed_name.as_deref();
+        // Both are awaited even if one fails, so that no network is left half made.
+        let (port, further) = tokio::join!(
+            host.networks
+                .plug(spec.instance, &spec.port, name, self.inside),
+            host.networks.plug_segments(spec, inside)
+        );
+        port.and(further.map_err(fault("make further interfaces")))?;
+        host.guests.interfaces_made(spec);
         // A shim that has exited reports the reason itself.
         let _ = self.connected_writer.write_all(&[1]);
         Ok(())
@@ -136,7 +143,8 @@ fn order(spec: &GuestSpec, files: Descriptors, first_uid: u32, gauges: Gauges) -
         first_uid,
         hostname: spec.hostname.clone(),
         machine_uuid: nube_proto::machine::uuid(&spec.instance.to_string(), spec.metadata_only),
-        domain: (!network.is_empty()).then(|| domain_of(network)),
+        domain: (!network.is_empty() && !spec.port.is_confined).then(|| domain_of(network)),
+        is_network_admin: spec.wiring.is_network_admin,
         seed: seed.map(|(name, bytes)| (name.to_owned(), bytes)).collect(),
         share: Share {
             vcpus: spec.vcpus,

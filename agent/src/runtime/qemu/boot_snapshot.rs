@@ -213,6 +213,7 @@ impl<'a> StartMode<'a> {
 /// The same VM without any tenant data.
 fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
     GuestSpec {
+        wiring: crate::guest::Wiring::default(),
         root_volume: None,
         hardware: spec.hardware,
         uefi_variables: Vec::new(),
@@ -228,6 +229,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         disk_mib: spec.disk_mib,
         image: spec.image.clone(),
         port: PortSpec {
+            is_confined: false,
             is_eth0: false,
             network: NetworkId(0),
             network_number: 0,
@@ -267,6 +269,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         || spec.root_volume.is_some()
         || spec.config_drive
         || spec.media.is_some()
+        || !spec.wiring.interfaces.is_empty()
         || !spec.hardware.devices.is_default()
     {
         return None;
@@ -275,6 +278,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     // Descriptor numbers differ between runs and must not affect the key, so all of them are 0.
     let placeholders = Descriptors {
         tap: vec![0],
+        segment_taps: Vec::new(),
         vhost: vec![0; super::start::vhost(spec, accelerator).len()],
         own_disk: Some(Chain {
             base: 0,

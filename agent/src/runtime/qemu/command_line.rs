@@ -68,6 +68,8 @@ pub struct Descriptors {
     pub tap: Vec<RawFd>,
     /// `/dev/vhost-net` for each queue, for KVM guests on hosts that have it.
     pub vhost: Vec<RawFd>,
+    /// The tap of each further interface, and its `/dev/vhost-net` if the port has that too.
+    pub segment_taps: Vec<(RawFd, Option<RawFd>)>,
     /// `None` if the root disk is a volume.
     pub own_disk: Option<Chain>,
     /// Each with its open file, unless QEMU reaches it through a socket.
@@ -427,6 +429,15 @@ fn tap(line: &mut Line, descriptors: &Descriptors) {
         tap = format!("{tap},vhost=on,{}", option("vhostfd", &descriptors.vhost));
     }
     line.pair("-netdev", tap);
+    for (position, (tap, vhost)) in descriptors.segment_taps.iter().enumerate() {
+        let vhost = vhost
+            .map(|number| format!(",vhost=on,vhostfd={number}"))
+            .unwrap_or_default();
+        line.pair(
+            "-netdev",
+            format!("tap,id=port{},fd={tap}{vhost}", position + 1),
+        );
+    }
 }
 
 /// Adds the serial port, the control channel and the guest agent's. QEMU keeps listening on their

@@ -188,12 +188,23 @@ impl Qemu {
             let started = tpm::start(host, record, wanted, Arc::clone(&lock)).await;
             tpm = Some(started.map_err(fault("start TPM"))?);
         }
+        let segment_taps = host
+            .networks
+            .open_segment_taps(spec)
+            .await
+            .map_err(fault("open tap"))?;
+        host.guests.interfaces_made(spec);
+        let devices = OpenDevices {
+            tap,
+            segment_taps,
+            tpm,
+        };
         let mut launch = machine(
             &host.config,
             &host.cgroups,
             (record, disks),
             place,
-            (tap, tpm),
+            devices,
             mode,
         )?;
         launch.0.sockets = self.sockets(spec.instance)?;
@@ -246,6 +257,15 @@ impl Qemu {
     }
 }
 
+/// What a VM is connected to on its host.
+#[derive(Default)]
+pub(super) struct OpenDevices {
+    /// The queues of its port's tap.
+    pub tap: Vec<OwnedFd>,
+    pub segment_taps: Vec<OwnedFd>,
+    pub tpm: Option<OwnedFd>,
+}
+
 /// Opens everything that QEMU inherits, and builds its command line. Also returns the buffer for
 /// the guest's console output.
 pub(super) fn machine(
@@ -253,7 +273,7 @@ pub(super) fn machine(
     cgroups: &Cgroups,
     (record, disks): (&Record, &[Disk]),
     (directory, cgroup): (&Directory, String),
-    (tap, tpm): (Vec<OwnedFd>, Option<OwnedFd>),
+    devices: OpenDevices,
     mode: StartMode<'_>,
 ) -> Result<(Launch, Buffer), DriverError> {
     let spec = &record.spec;
@@ -261,7 +281,7 @@ pub(super) fn machine(
     check_host(spec, config, accelerator)?;
     let mut inherited = Inherited::default();
     let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
-    let opened = (tap, tpm, serial_log);
+    let opened = (devices, serial_log);
     let descriptors = descriptors(
         config,
         (record, disks, directory),
@@ -295,14 +315,21 @@ pub(super) fn machine(
 fn descriptors(
     config: &Settings,
     (record, disks, directory): (&Record, &[Disk], &Directory),
-    (tap, tpm, serial_log): (Vec<OwnedFd>, Option<OwnedFd>, OwnedFd),
+    (devices, serial_log): (OpenDevices, OwnedFd),
     mode: StartMode<'_>,
     inherited: &mut Inherited,
 ) -> Result<Descriptors, DriverError> {
     let spec = &record.spec;
     let accelerator = config.accelerator();
-    let [tap, vhost] = [tap, vhost(spec, accelerator)]
+    let [tap, vhost]: [Vec<_>; 2] = [devices.tap, vhost(spec, accelerator)]
         .map(|files| files.into_iter().map(|file| inherited.add(file)).collect());
+    let segment_taps = devices.segment_taps.into_iter().map(|tap| {
+        let vhost = (!vhost.is_empty())
+            .then(tap::open_vhost)
+            .and_then(Result::ok);
+        (inherited.add(tap), vhost.map(|file| inherited.add(file)))
+    });
+    let segment_taps = segment_taps.collect();
     let own_disk = match spec.root_volume {
         Some(_) => None,
         None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch), Some(spec))?),
@@ -323,6 +350,7 @@ fn descriptors(
     Ok(Descriptors {
         tap,
         vhost,
+        segment_taps,
         own_disk,
         volumes,
         boot,
@@ -341,7 +369,7 @@ fn descriptors(
         has_snapshot_memory: mode.has_snapshot_memory(),
         discs: inherited.discs(record).map_err(fault("open CD"))?,
         rescue: inherited.rescue(record, &directory.rescue_overlay())?,
-        tpm: tpm.map(|file| inherited.add(file)),
+        tpm: devices.tpm.map(|file| inherited.add(file)),
     })
 }
 
@@ -352,8 +380,9 @@ fn open_files(spec: &GuestSpec) -> u64 {
     let disks = 3 + u64::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX);
     let per_vcpu = 1 + 2 * disks;
     let per_network_queue = 10;
-    u64::from(spec.vcpus) * per_vcpu
-        + per_network_queue * u64::from(command_line::network_queues(spec))
+    let queues =
+        u64::from(command_line::network_queues(spec)) + spec.wiring.interfaces.len() as u64;
+    u64::from(spec.vcpus) * per_vcpu + per_network_queue * queues
 }
 
 fn local_time(spec: &GuestSpec) -> Option<jiff::civil::DateTime> {

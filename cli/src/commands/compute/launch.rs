@@ -189,6 +189,8 @@ fn template(args: Template) -> Result<LaunchInstancesRequest> {
         network: args.network.unwrap_or_default(),
         subnet: args.subnet.unwrap_or_default(),
         security_groups: args.security_groups,
+        segments: args.segments,
+        without_way_out: args.no_way_out,
         cold: args.cold,
         behavior: args.behavior.message(),
         sleep_policy: args.sleep.message(),

@@ -33,7 +33,7 @@ const CONCURRENT_CHANGES: usize = 8;
 
 pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
     match verb {
-        Verb::Create(args) => create::run(app, client, args).await,
+        Verb::Create(args) => create::run(app, client, *args).await,
         Verb::List => {
             let classes = classes(&class::children(client, "").await?);
             app.output.value(&json!({ "classes": classes }), |style| {
@@ -120,6 +120,7 @@ async fn change_template(app: &App, client: &Client, args: args::Template) -> Re
         request_id: client.request_id(),
         class_name: args.class,
         image,
+        lab: args.lab.unwrap_or_default(),
     };
     let changed = client.call("change template", request).await?;
     match args.reset {
@@ -142,6 +143,9 @@ async fn change_template(app: &App, client: &Client, args: args::Template) -> Re
 
 fn reset_loss(children: &[Child], action: ChildAction) -> String {
     let when = match action {
+        ChildAction::Reset if children.iter().any(|child| !child.lab_name.is_empty()) => {
+            ", and the servers that the lab no longer has".to_owned()
+        }
         ChildAction::Reset => String::new(),
         ChildAction::UndoReset => format!(
             " since the reset, after {REPLACED_DISK_DAYS} days in which another undo brings them back"

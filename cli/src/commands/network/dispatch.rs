@@ -4,8 +4,9 @@ use clap::Subcommand;
 use nube_client::error::Result;
 
 use super::published_name;
-use super::{exposed_port, nat_gateway, network, prefix_list, route, subnet, uplink};
+use super::{exposed_port, nat_gateway, network, prefix_list, route, segment, subnet, uplink};
 use crate::commands::App;
+use crate::commands::compute::lab;
 
 #[derive(Debug, Subcommand)]
 pub enum Networks {
@@ -27,6 +28,12 @@ pub enum Networks {
     /// Name sets of address ranges for firewall rules.
     #[command(subcommand, arg_required_else_help = true)]
     PrefixList(prefix_list::Verb),
+    /// Connect instances with plain Ethernet, and capture its frames.
+    #[command(subcommand, arg_required_else_help = true)]
+    Segment(segment::Verb),
+    /// Make several servers and their cables from one file.
+    #[command(subcommand, arg_required_else_help = true)]
+    Lab(lab::args::Lab),
     Expose(exposed_port::Expose),
     Unexpose(exposed_port::Unexpose),
     Publish(published_name::Publish),
@@ -43,6 +50,8 @@ pub async fn run(app: &App, command: Networks) -> Result<()> {
         Networks::Gateway(verb) => route::gateway(app, verb).await,
         Networks::NatGateway(verb) => nat_gateway::run(app, verb).await,
         Networks::PrefixList(verb) => prefix_list::run(app, verb).await,
+        Networks::Segment(verb) => segment::run(app, verb).await,
+        Networks::Lab(verb) => lab::run(app, verb).await,
         Networks::Expose(args) => exposed_port::expose(app, args).await,
         Networks::Unexpose(args) => exposed_port::unexpose(app, args).await,
         Networks::Publish(args) => published_name::publish(app, args).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod instance;
 pub(crate) mod instance_type;
+pub(crate) mod lab;
 pub(crate) mod launch;
 pub(crate) mod launch_template;
 pub(crate) mod scaling_group;

@@ -10,4 +10,5 @@ pub(crate) mod prefix_list;
 pub(crate) mod published_name;
 pub(crate) mod route_table;
 pub(crate) mod security_group;
+pub(crate) mod segment;
 pub(crate) mod uplink;

@@ -17,7 +17,7 @@ use crate::view::{Card, Field, Page, Part, Table, Value, for_browser};
 use crate::visit::{Role, Visit, base_of};
 
 /// The kinds that have a page.
-const KINDS: [&str; 18] = [
+const KINDS: [&str; 20] = [
     "instance",
     "exposed_port",
     "published_name",
@@ -31,6 +31,8 @@ const KINDS: [&str; 18] = [
     "network",
     "security_group",
     "prefix_list",
+    "lab",
+    "segment",
     "scaling_group",
     "launch_template",
     "ssh_key",

@@ -33,6 +33,11 @@ pub enum Part {
         label: String,
         svg: String,
     },
+    /// Like a picture, with links in it.
+    Drawing {
+        label: String,
+        svg: String,
+    },
     /// What is missing, and what to do next.
     Empty {
         title: String,

@@ -47,6 +47,11 @@ pub async fn clone(
     }
     // A dry run ends before the copy, so it has no result to review.
     warning::if_volumes_are_left_out(&state, source.id, "clone");
+    if source.routed_interface_name().is_some() {
+        warning::add(
+            "the clone belongs to no lab, so its routed interface is eth0 and the others follow it",
+        );
+    }
 
     // Copy the disk, and register the copy as an image.
     let name = format!("clone-{:016x}", rand::random::<u64>());
@@ -122,6 +127,12 @@ fn request(
         user_data: user_data.ok_or_else(unreadable)?.into(),
         public_address: (gives_addresses && !is_public).then_some(false),
         subnet: convert::id_or_empty(subnet),
+        segments: source
+            .interfaces()
+            .iter()
+            .map(|interface| interface.segment.to_string())
+            .collect(),
+        without_way_out: source.is_confined(),
         ..kept
     })
 }
@@ -149,6 +160,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         behavior,
         sleep,
         // Kept by `placement` and `request`, as far as their rules allow.
+        wiring: _,
         on_host_failure: _,
         failover: _,
         start_priority: _,
@@ -176,13 +188,12 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         ssh_host_public_key: _,
         node: _,
         epoch: _,
-        // Plans for the source alone.
+        // The source's own plans and history.
         next_type: _,
         protected: _,
         stop_timeout_s: _,
         expires_at: _,
         scaling_group: _,
-        // The source's history.
         own_disk: _,
         ran_until_loss: _,
         desired: _,

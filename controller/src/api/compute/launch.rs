@@ -3,18 +3,15 @@
 //! without blocking other launches.
 
 use nube_proto::v1;
-use nube_scheduler::{Accelerator, Decision, Driver, Isolation, Strategy};
+use nube_scheduler::{Accelerator, Driver, Isolation, Strategy};
 use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::compute::instance::resize;
 use nube_state::compute::instance_type;
 use nube_state::identity::child::limits;
 use nube_state::identity::{project, ssh_key};
-use nube_state::network::{network, uplink};
 use nube_state::{
-    Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Node, Refusal,
-    State,
+    Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Refusal, State,
 };
-use nube_types::ability::Ability;
 use nube_types::limits::{
     DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
 };
@@ -31,12 +28,14 @@ use crate::wire::{field, status};
 mod devices;
 mod kind;
 mod port;
+mod schedule;
 mod volumes;
 
 use crate::auth::Caller;
 use crate::auth::secret;
 use crate::context::Context;
 pub use kind::image;
+pub use schedule::{check_room_for_all, place, place_near};
 
 /// A launch request that has passed validation.
 pub struct ValidatedLaunch {
@@ -256,6 +255,7 @@ fn options(
         start_priority: Some(request.start_priority).filter(|priority| *priority != 0),
         published_port: port::published(request)?,
         publishes_with_login: request.publish_with_login,
+        is_confined: request.without_way_out,
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
 }
@@ -271,7 +271,7 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
 }
 
 /// The named type, or else the image's default. The disk is enlarged if the image needs it.
-fn size(
+pub fn size(
     state: &State,
     project: ProjectId,
     image: &Image,
@@ -370,63 +370,6 @@ pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<S
     Ok(ids)
 }
 
-/// The result of scheduling the instances in order, each taking the earlier ones into account.
-pub struct Placed {
-    /// The host and explanation of each instance that was placed.
-    pub chosen: Vec<(NodeId, Explanation)>,
-    pub refusal: Option<Status>,
-}
-
-/// Above this number of hosts times instances, only the chosen hosts are explained, so that
-/// explanations do not slow down a large launch.
-const CHECKED_MAX: usize = 20_000;
-
-/// Chooses hosts on a view. Capacity is reserved only by `apply`.
-pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
-    let mut hosts = context.hosts.at(state);
-    let avoid = context.agents.to_avoid(&validated.placement);
-    let network = validated
-        .port
-        .network
-        .or(network::default_of(state, validated.project).map(|network| network.id));
-    let is_unsuitable = |node: &Node| {
-        network.is_some_and(|id| {
-            uplink::why_unsuitable(state, node, id, &validated.size.name).is_some()
-        })
-    };
-    // Skip hosts that do not suit the network. If none does, keep all, so `apply` names the cause.
-    let skips_unsuitable =
-        hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
-    let needs_long_lease = validated.on_host_failure == HostFailurePolicy::Restore;
-    let is_allowed = |node: &Node| {
-        !(skips_unsuitable && is_unsuitable(node))
-            && validated.node.is_none_or(|id| id == node.facts.id)
-            && validated.volumes.allow(node)
-            && (!needs_long_lease || node.can(Ability::Restores))
-    };
-    let is_limited = skips_unsuitable
-        || needs_long_lease
-        || validated.node.is_some()
-        || !validated.volumes.is_empty();
-    let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
-    let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
-    let request = &validated.placement;
-
-    let host_checks = fleet.hosts().len().saturating_mul(validated.names.len());
-    let mut refusal = None;
-    let on_no_capacity = |fleet: &nube_scheduler::Fleet, placed| {
-        let decision = fleet.explain(request);
-        let hosts = fleet.hosts().len();
-        let lack = devices::missing_devices_error(fleet, request.driver);
-        refusal = lack.or_else(|| Some(no_capacity_error(&decision, hosts, validated, placed)));
-    };
-    fleet.start_group();
-    let wanted = (request, validated.names.len());
-    let explains_all = host_checks <= CHECKED_MAX;
-    let chosen = placement::choose_many(state, fleet, wanted, &avoid, explains_all, on_no_capacity);
-    Placed { chosen, refusal }
-}
-
 /// Builds the launch command for the chosen hosts, with a new id for each instance.
 pub fn propose(
     context: &Context,
@@ -463,37 +406,11 @@ pub fn propose(
         subnet: validated.port.subnet,
         address: validated.port.address,
         expose: validated.port.expose,
+        segments: Some(validated.port.segments).filter(|segments| !segments.is_empty()),
         sleep_policy: validated.sleep_policy,
         new_volumes: Some(validated.volumes.new).filter(|volumes| !volumes.is_empty()),
         security_groups: validated.port.security_groups,
         image_named: validated.image_named,
         options: Some(validated.options).filter(|options| *options != LaunchOptions::default()),
     }
-}
-
-/// Builds the error for a lack of capacity, after `placed` instances have found a host.
-fn no_capacity_error(
-    decision: &Decision,
-    hosts: usize,
-    validated: &ValidatedLaunch,
-    placed: usize,
-) -> Status {
-    let mut text = format!("no host can take a {}", validated.size.name);
-    if placed > 0 {
-        text = format!(
-            "only {placed} of {} fit; {text} more",
-            validated.names.len()
-        );
-    }
-    if !validated.volumes.is_empty() {
-        text += " with these volumes";
-    }
-    if hosts == 0 && validated.volumes.is_empty() {
-        return status::no_capacity(format!("{text}: there are no hosts yet"));
-    }
-    if !validated.sees_hosts {
-        let advice = "try another size, zone or accelerator, or fewer at once";
-        return status::no_capacity(format!("{text}; {advice}"));
-    }
-    status::no_capacity(format!("{text}:\n{}", decision.summary()))
 }

@@ -67,6 +67,8 @@ fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ("restore_delay_seconds", template.restore_delay_seconds != 0),
         ("start_priority", template.start_priority != 0),
         ("one_zone", template.one_zone),
+        ("segments", !template.segments.is_empty()),
+        ("without_way_out", template.without_way_out),
     ];
     match fields.into_iter().find(|(_, is_set)| *is_set) {
         None => Ok(()),

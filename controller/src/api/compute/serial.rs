@@ -80,7 +80,7 @@ pub async fn whole_log(
 }
 
 /// Streams the data of a log that is not followed, and ignores all other messages.
-fn data_only(up: Up) -> BoxStream<Bytes> {
+pub(crate) fn data_only(up: Up) -> BoxStream<Bytes> {
     Box::pin(up.try_filter_map(|message| async {
         Ok(match message {
             FromGuest::Data(data) => Some(data),

@@ -69,7 +69,9 @@ pub(crate) async fn open(
 /// How a stream is billed and limited, if it can carry any amount of a tenant's data.
 fn traffic(state: &State, instance: &Instance, kind: &Kind) -> Option<StreamTraffic> {
     let is_unbounded = match kind {
-        Kind::Tunnel(_) | Kind::Exec(_) | Kind::Console(_) | Kind::Screen(_) => true,
+        Kind::Tunnel(_) | Kind::Exec(_) | Kind::Console(_) | Kind::Screen(_) | Kind::Capture(_) => {
+            true
+        }
         Kind::SerialLog(log) => log.follow,
         _ => false,
     };
@@ -82,7 +84,7 @@ fn traffic(state: &State, instance: &Instance, kind: &Kind) -> Option<StreamTraf
 }
 
 /// Refuses a stream that can carry files to a student who sits an exam.
-pub(super) fn check_no_exam(state: &State, caller: &Caller) -> Result<(), Status> {
+pub(crate) fn check_no_exam(state: &State, caller: &Caller) -> Result<(), Status> {
     let text = "during an exam, only the terminal and the screen are open";
     match caller.sits_exam(state) {
         true => Err(status::precondition("EXAM", text.to_owned())),

@@ -16,12 +16,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// The limit on an exit status or a module's name that is taken from the log.
 const WORD_CHARS_MAX: usize = 40;
 
-/// Reads the instance's log, and returns the state of its user-data with a short explanation.
-pub async fn state(
-    context: &Context,
-    project: ProjectId,
-    instance: &str,
-) -> (UserDataState, String) {
+/// Returns the instance's log, or `None` if it cannot be read now.
+pub async fn log(context: &Context, project: ProjectId, instance: &str) -> Option<Vec<u8>> {
     let request = ReadSerialLogRequest {
         instance: instance.to_owned(),
         bytes_max: SERIAL_RING_BYTES,
@@ -37,14 +33,23 @@ pub async fn state(
         }
         Ok::<_, Status>(log)
     };
+    tokio::time::timeout(DEADLINE, read).await.ok()?.ok()
+}
+
+/// Reads the instance's log, and returns the state of its user-data with a short explanation.
+pub async fn state(
+    context: &Context,
+    project: ProjectId,
+    instance: &str,
+) -> (UserDataState, String) {
     let unknown = |reason: &str| (UserDataState::Unknown, reason.to_owned());
-    match tokio::time::timeout(DEADLINE, read).await {
+    match log(context, project, instance).await {
         // What remains may be of a later boot, in which user-data does not run.
-        Ok(Ok(log)) if log.len() as u64 >= SERIAL_RING_BYTES => {
+        Some(log) if log.len() as u64 >= SERIAL_RING_BYTES => {
             unknown("the first boot is no longer in the log")
         }
-        Ok(Ok(log)) => state_in_log(&String::from_utf8_lossy(&log)),
-        Ok(Err(_)) | Err(_) => unknown("its log cannot be read now"),
+        Some(log) => state_in_log(&String::from_utf8_lossy(&log)),
+        None => unknown("its log cannot be read now"),
     }
 }
 

@@ -3,6 +3,7 @@
 mod apply;
 mod control;
 mod cost;
+pub(crate) mod lab;
 mod plan;
 mod settings;
 
@@ -214,14 +215,17 @@ impl ChildService for Service {
         // A name stands for the newest version, which a stale view may lack.
         self.context.read().await?;
         let set = |state: &State| {
+            let lab = plan::class_lab(state, permit.project, &change.lab, &change.image)?;
+            let first_server = lab.and_then(|(_, definition)| definition.servers.first());
             let as_launch = v1::LaunchInstancesRequest {
-                image: change.image.clone(),
+                image: first_server.map_or(change.image.clone(), |server| server.image.to_string()),
                 ..Default::default()
             };
             Ok(Command::SetClassTemplate(SetClassTemplate {
                 parent: permit.project,
                 class: class.clone(),
                 image: launch::image(state, permit.project, &as_launch)?.id,
+                lab: lab.map(|(id, _)| id),
             }))
         };
         let done = mutate(&self.context, &change, &permit, set).await?;

@@ -133,6 +133,7 @@ impl TestCluster {
         zone: Option<&str>,
     ) {
         self.done(Command::LaunchInstances(LaunchInstances {
+            segments: None,
             project: PROJECT,
             instance_type: "n1.micro".to_owned(),
             image: IMAGE,

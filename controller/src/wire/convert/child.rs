@@ -16,6 +16,7 @@ use nube_types::ProjectId;
 use super::id_or_empty;
 
 const INSTANCES_SHOWN_MAX: usize = 10;
+const INSTANCES_SHOWN_WITH_LAB_MAX: usize = 40;
 
 /// Returns the name of the project's parent, or an empty text if it has none.
 pub fn parent_name(state: &State, project: ProjectId) -> String {
@@ -88,10 +89,11 @@ pub fn attendee(state: &State, project: ProjectId, person: &Attendee) -> v1::Att
 pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
     let project = child.project;
     let seat = child.seat.as_ref();
+    let lab = nube_state::compute::lab::of_seat(state, project);
     let instances = state
         .instances_of(project, None)
         .filter(|instance| instance.state != InstanceState::Deleted)
-        .take(INSTANCES_SHOWN_MAX);
+        .take(lab.map_or(INSTANCES_SHOWN_MAX, |_| INSTANCES_SHOWN_WITH_LAB_MAX));
     v1::Child {
         project_id: project.to_string(),
         project_name: account::project_name(state, project),
@@ -115,6 +117,7 @@ pub fn child(state: &State, child: &Child, sees_hosts: bool) -> v1::Child {
         state: child_state(state, child).into(),
         image_id: id_or_empty(seat.map(|seat| seat.image)),
         instance_type: id_or_empty(seat.map(|seat| &seat.instance_type)),
+        lab_name: id_or_empty(lab.map(|lab| &lab.name)),
         resetting: reset::is_under_way(state, project),
         reset_problem: id_or_empty(
             state

@@ -92,6 +92,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         ..v1::Instance::default()
     };
     network::fill_network(state, instance, &mut message);
+    super::lab::fill_wiring(state, instance, &mut message);
     fill_media(state, instance, &mut message);
     fill_lifetime(state, instance, &mut message);
     message

@@ -292,6 +292,7 @@ pub fn plan(state: &State) -> Vec<Command> {
     .chain(hold::plan(state))
     .chain(child::end::plan(state))
     .chain(crate::identity::class::plan(state))
+    .chain(crate::compute::lab::together::plan(state))
     .collect()
 }
 

@@ -140,14 +140,18 @@ fn needed_by_fields(command: &Command) -> u32 {
 }
 
 fn has_fields_of_version_4(command: &Command) -> bool {
-    let publishes_with_login =
-        |launch: &LaunchInstances| launch.options.unwrap_or_default().publishes_with_login;
+    let has_new_options = |launch: &LaunchInstances| {
+        let options = launch.options.unwrap_or_default();
+        options.publishes_with_login || options.is_confined || launch.segments.is_some()
+    };
     match command {
         Command::PublishName(name) => name.options.is_some(),
         Command::ImportSshKey(key) => key.added_by.is_some(),
         Command::Invite(invite) => invite.role == AccessRole::Assistant,
-        Command::LaunchInstances(launch) => publishes_with_login(launch),
-        Command::LaunchWithVolumes(with_volumes) => publishes_with_login(&with_volumes.launch),
+        Command::LaunchInstances(launch) => has_new_options(launch),
+        Command::LaunchWithVolumes(with_volumes) => has_new_options(&with_volumes.launch),
+        Command::CreateChild(child) => child.seat.as_ref().is_some_and(|seat| seat.lab.is_some()),
+        Command::ReportSleep(report) => report.entries.values().any(|(_, entry)| entry.is_idle),
         Command::ChangeUplink(change) => {
             matches!(
                 change,

@@ -90,3 +90,11 @@ mod test {
         assert!(!versions_are_in_order(&[0, version::MAX + 1]));
     }
 }
+
+/// Which state an audit record is built from. A command that deletes its resource needs the state
+/// before. Records are part of the state hash, so a command's choice never changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum When {
+    Before,
+    After,
+}

@@ -233,6 +233,9 @@ pub struct Instance {
     /// The owner's limit for a shutdown. See [`Instance::stop_grace_ms`].
     #[n(55)]
     pub stop_timeout_s: Option<u32>,
+    /// Its further interfaces, and its place in a lab.
+    #[n(56)]
+    pub wiring: Option<Box<crate::network::segment::wiring::Wiring>>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -260,6 +263,24 @@ fn references(instance: &Instance) -> Vec<Reference> {
         .scaling_group
         .filter(|_| instance.desired != DesiredState::Deleted);
     references.extend(group.map(|id| OnDelete::Ends.reference_to(Kind::ScalingGroup, id.0)));
+    if instance.desired != DesiredState::Deleted {
+        let segments = BTreeSet::from_iter(
+            instance
+                .interfaces()
+                .iter()
+                .map(|interface| interface.segment.0),
+        );
+        references.extend(
+            segments
+                .into_iter()
+                .map(|id| OnDelete::Blocks.reference_to(Kind::Segment, id)),
+        );
+        references.extend(
+            instance
+                .member()
+                .map(|member| OnDelete::Blocks.reference_to(Kind::Lab, member.lab.0)),
+        );
+    }
     let keys = instance.ssh_keys.iter();
     references.extend(keys.map(|id| OnDelete::Outlives.reference_to(Kind::SshKey, id.0)));
     references

@@ -327,7 +327,9 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
         .flat_map(|project| state.instances_of(*project, None));
     let affected = instances.filter(|instance| match owner {
         Owner::Instance(_, id) => instance.id == *id,
-        Owner::Class(..) => instance.desired != DesiredState::Deleted,
+        Owner::Class(..) => {
+            instance.desired != DesiredState::Deleted && !(period.is_open && instance.is_aside())
+        }
     });
     for instance in Vec::from_iter(affected.cloned()) {
         // A limit or an end has told the project already why its instances do not run.

@@ -151,6 +151,9 @@ pub(crate) fn create(state: &mut State, command: &CreateChild) -> Result<Outcome
     command.limits.check(state, &Limits::default())?;
     parent::check_room(state, command.parent, 1)?;
     parent::check_quota(state, command.parent, &Quota::NONE, &command.quota)?;
+    if let Some(lab) = command.seat.as_ref().and_then(|seat| seat.lab) {
+        template::check_lab(state, crate::resource::owned(state, command.parent, &lab)?)?;
+    }
     // A deleted project's usage must not reach another payer.
     let has_history = state.accounts.get(&command.project).is_some();
     if has_history {

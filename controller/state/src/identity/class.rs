@@ -18,6 +18,7 @@ use self::handout::{Delivery, Handout};
 use self::reset::{ReplacedDisk, Replacement};
 use crate::billing::account;
 use crate::cluster::event::Note;
+use crate::compute::lab;
 use crate::compute::timetable::Timetable;
 use crate::identity::child::{self, Child};
 use crate::identity::project::closure;
@@ -70,18 +71,21 @@ pub struct Coursework {
     pub project: ProjectId,
     #[n(1)]
     pub exam: Option<Exam>,
-    /// The last attempt for each handout, by the handout's id.
+    /// The last attempt for each handout, by the handout's id and the [server's name](servers).
     #[n(2)]
-    pub deliveries: BTreeMap<u64, Delivery>,
-    /// The result of each collection that has begun, by the collection's id.
+    pub deliveries: BTreeMap<(u64, String), Delivery>,
+    /// The result of each collection that has begun, by its id and the [server's name](servers).
     #[n(3)]
-    pub submissions: BTreeMap<u64, Submission>,
+    pub submissions: BTreeMap<(u64, String), Submission>,
     /// The oldest comes first.
     #[n(4)]
     pub replaced_disks: Vec<ReplacedDisk>,
     /// The cause, if the last reset has failed.
     #[n(5)]
     pub reset_problem: String,
+    /// The cables that each replaced disk of a lab's server had.
+    #[n(6)]
+    pub replaced_cables: BTreeMap<nube_types::BackupId, lab::Server>,
 }
 
 impl Record for Coursework {
@@ -95,8 +99,9 @@ impl Record for Coursework {
 /// Why a class backs a server up. Neither the student's quota nor their limits prevent that.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Purpose {
+    /// The text is the [server's name](servers).
     #[n(0)]
-    Collection,
+    Collection(#[n(0)] String),
     #[n(1)]
     Reset(#[n(0)] InstanceId, #[n(1)] Replacement),
 }
@@ -186,7 +191,27 @@ pub fn find(state: &State, parent: ProjectId, name: &Name) -> Result<Class, Refu
     }))
 }
 
-/// Returns the server that the class acts on: the project's oldest instance.
+/// Returns the servers that the class acts on, with their names in its lab. Without a lab, that is the
+/// one [`server`], whose name is empty.
+pub fn servers(state: &State, project: ProjectId) -> Vec<(&str, &Instance)> {
+    match lab::copy_in(state, project) {
+        Some(copy) => lab::members(state, copy.id),
+        None => Vec::from_iter(server(state, project).map(|server| ("", server))),
+    }
+}
+
+fn server_named<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Instance> {
+    let mut servers = servers(state, project).into_iter();
+    servers.find_map(|(listed, server)| (listed == name).then_some(server))
+}
+
+/// Returns the instance's name among [`servers`], if it is one of them.
+fn name_of<'a>(state: &'a State, instance: &Instance) -> Option<&'a str> {
+    let mut servers = servers(state, instance.project).into_iter();
+    servers.find_map(|(name, server)| (server.id == instance.id).then_some(name))
+}
+
+/// Returns the server of a class without a lab: the project's oldest instance.
 pub fn server(state: &State, project: ProjectId) -> Option<&Instance> {
     let instances = state.instances_of(project, None);
     instances
@@ -245,6 +270,7 @@ fn update_coursework(state: &mut State, project: ProjectId, edit: impl FnOnce(&m
             submissions: BTreeMap::new(),
             replaced_disks: Vec::new(),
             reset_problem: String::new(),
+            replaced_cables: BTreeMap::new(),
         });
     edit(&mut coursework);
     state.coursework.put(coursework);
@@ -288,7 +314,7 @@ pub(crate) fn plan(state: &State) -> impl Iterator<Item = Command> {
         .map(|class| Command::BeginCollections(class.parent, class.name.clone()));
     let due = state.coursework.iter().filter(|coursework| {
         exam::is_due(state, coursework)
-            || collection::needs_attempt(state, coursework)
+            || !collection::due_servers(state, coursework).is_empty()
             || reset::expired(state, coursework).is_some()
     });
     collecting.chain(due.map(|coursework| Command::AdvanceCoursework(coursework.project)))
@@ -304,15 +330,15 @@ pub(crate) fn advance(state: &mut State, project: ProjectId) -> Result<Outcome, 
 }
 
 /// Returns an id for an operation that the state machine starts by itself.
-fn operation_id(state: &State, project: ProjectId) -> OperationId {
+fn operation_id(state: &State, server: InstanceId) -> OperationId {
     // An odd factor gives each log index its own digits.
     const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-    OperationId(project.0 ^ state.index.wrapping_mul(SPREAD))
+    OperationId(server.0 ^ state.index.wrapping_mul(SPREAD))
 }
 
 fn start_backup(state: &mut State, server: &Instance, purpose: Purpose) -> Result<(), Refusal> {
     let command = StartBackup {
-        operation: operation_id(state, server.project),
+        operation: operation_id(state, server.id),
         project: server.project,
         origin: protection::root_disk(state, server.id),
         name: None,
@@ -322,10 +348,11 @@ fn start_backup(state: &mut State, server: &Instance, purpose: Purpose) -> Resul
     job::start_for_class(state, &command, purpose)
 }
 
-/// Returns the purpose of the backup that the class is making in the project.
-fn running_backup(state: &State, project: ProjectId) -> Option<&Purpose> {
+/// Returns the purpose of the backup that the class is making of the server.
+fn running_backup<'a>(state: &'a State, server: &Instance) -> Option<&'a Purpose> {
+    let disk = protection::root_disk(state, server.id);
     crate::cluster::operation::running(state)
-        .filter(|operation| operation.project == project)
+        .filter(|operation| operation.disk == disk)
         .find_map(|operation| operation.as_backup()?.purpose.as_ref())
 }
 
@@ -337,7 +364,7 @@ pub(crate) fn after_backup(
     result: Result<BackupId, &str>,
 ) {
     match purpose {
-        Purpose::Collection => collection::after_backup(state, project, result),
+        Purpose::Collection(server) => collection::after_backup(state, project, server, result),
         Purpose::Reset(server, replacement) => {
             reset::after_backup(state, project, (*server, replacement), result);
         }

@@ -410,6 +410,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         network::forget(state, id, network);
     }
     crate::network::gateway::forget_project(state, id);
+    crate::compute::lab::settings::revoke(state, id);
     let admins = crate::identity::principal::admin_addresses(state, Some(id));
     crate::identity::principal::forget_project(state, id);
     crate::identity::access_key::forget_project(state, id);

@@ -355,13 +355,11 @@ pub(crate) fn create_with_any_range(
         of_project(state, command.project).count(),
         NETWORKS_PER_PROJECT_MAX,
     )?;
-    let created_count = state.network_number_max as usize;
-    resource::check_room("networks ever made", created_count, NUMBER_MAX as usize)?;
-    state.network_number_max += 1;
+    let number = take_number(state)?;
     let network = Network {
         id: command.id,
         project: command.project,
-        number: state.network_number_max,
+        number,
         base: command.range.address().to_bits(),
         prefix_length: command.range.length(),
         next_offset: 0,
@@ -381,6 +379,14 @@ pub(crate) fn create_with_any_range(
     }
     put(state, network);
     Ok(Outcome::Network(command.id))
+}
+
+/// Returns a VXLAN identifier that was never used.
+pub(crate) fn take_number(state: &mut State) -> Result<u32, Refusal> {
+    let created_count = state.network_number_max as usize;
+    resource::check_room("networks ever made", created_count, NUMBER_MAX as usize)?;
+    state.network_number_max += 1;
+    Ok(state.network_number_max)
 }
 
 pub(crate) fn set_gateway(

@@ -214,7 +214,8 @@ pub fn why_unsuitable(
     };
     let is_too_old = (!node.can(Ability::ServesUplink)
         && needs_uplink(state, network, instance_type))
-        || (!node.can(Ability::ServesNetworkOptions) && needs_options());
+        || (!node.can(Ability::ServesNetworkOptions) && needs_options())
+        || (!node.can(Ability::CarriesSegments) && super::segment::is_used_in(state, network));
     if is_too_old {
         return Some("its agent is too old for this network or type");
     }

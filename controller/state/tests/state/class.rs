@@ -6,6 +6,7 @@ mod collection;
 mod exam;
 mod handout;
 mod hours;
+mod lab;
 mod reset;
 
 use std::collections::BTreeSet;
@@ -182,6 +183,7 @@ fn the_commands_of_a_term_are_recorded() {
             parent,
             class: class.clone(),
             image,
+            lab: None,
         }),
         Command::LaunchInstances(launch),
         change(ClassEdit::AddAssistant("tom@example.com".to_owned())),
@@ -201,7 +203,11 @@ fn the_commands_of_a_term_are_recorded() {
         change(ClassEdit::DeleteCollection(2)),
         change(ClassEdit::SetExam(BTreeSet::from([student]), Some(exam))),
         Command::AdvanceCoursework(student),
-        Command::ResetSeat(student, Replacement::Template(image, Vec::new().into())),
+        Command::ResetSeat(
+            student,
+            Replacement::Template(image, Vec::new().into()),
+            None,
+        ),
         Command::SetTimetable(owner.clone(), Some((week(false), period(false, 0)))),
         Command::AdvanceTimetable(owner, at_ms(0), period(false, HOUR_MS)),
         Command::RemoveSeat(student),

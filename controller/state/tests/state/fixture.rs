@@ -5,6 +5,7 @@ pub mod billing;
 pub mod class;
 mod cluster;
 pub mod groups;
+pub mod lab;
 pub mod networks;
 pub mod recorded;
 pub mod routes;
@@ -208,6 +209,7 @@ pub fn launch(instances: Vec<NewInstance>) -> LaunchInstances {
         expose: None,
         new_volumes: None,
         sleep_policy: None,
+        segments: None,
     }
 }
 

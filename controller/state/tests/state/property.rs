@@ -720,7 +720,7 @@ fn hosts_change_by_replacement_or_move(
         }
         let is_new_disk = matches!(
             command,
-            Command::RestoreSnapshot(..) | Command::RebuildInstance(_)
+            Command::RestoreSnapshot(..) | Command::RebuildInstance(_) | Command::ChangeLab(_)
         );
         if now.node == instance.node && is_new_disk {
             prop_assert_eq!(now.epoch.0, instance.epoch.0 + 1);

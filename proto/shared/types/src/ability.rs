@@ -39,6 +39,8 @@ pub enum Ability {
     BlocksMail,
     /// It reads the files of a backup in its sandbox.
     ReadsBackups,
+    /// It gives guests further interfaces on segments.
+    CarriesSegments,
 
     RunsVms,
     RunsContainers,
@@ -93,6 +95,7 @@ impl Ability {
             Self::ServesNameOptions => Report::Number(3),
             Self::BlocksMail => Report::Number(4),
             Self::ReadsBackups => Report::Number(5),
+            Self::CarriesSegments => Report::Number(6),
             Self::RunsVms => Report::AnyOf(&[word::QEMU, word::SIMULATED]),
             Self::RunsContainers => Report::AnyOf(&[word::CONTAINER]),
             Self::KeepsVolumes => Report::AnyOf(&[word::LOCAL_VOLUMES]),
@@ -131,7 +134,7 @@ impl Ability {
 pub struct Abilities(#[n(0)] u64);
 
 impl Abilities {
-    const KNOWN: std::ops::RangeInclusive<i32> = 1..=5;
+    const KNOWN: std::ops::RangeInclusive<i32> = 1..=6;
 
     /// Ignores the numbers of later releases.
     pub fn from_numbers(numbers: impl IntoIterator<Item = i32>) -> Self {

@@ -75,6 +75,8 @@ kinds! {
     35: LaunchTemplate "launch_template";
     36: NetworkAcl "network_acl";
     37: PublishedName "published_name";
+    38: Segment "segment";
+    39: Lab "lab";
 }
 
 impl Kind {
@@ -275,6 +277,16 @@ typed_id!(
 typed_id!(
     /// A public address through which private subnets reach the internet.
     NatGatewayId, "nat-"
+);
+typed_id!(
+    /// Plain Ethernet between the further interfaces of instances.
+    SegmentId,
+    "seg-"
+);
+typed_id!(
+    /// Several servers with the segments between them.
+    LabId,
+    "lab-"
 );
 typed_id!(
     /// A named set of address ranges.

@@ -430,3 +430,31 @@ pub const LESSONS_PER_WEEK_MAX: usize = 50;
 pub const LEAD_SECONDS_MAX: u32 = 2 * 3600;
 /// The students share this many files and folders in the archive of a collection, in equal parts.
 pub const COLLECTION_ENTRIES_MAX: usize = 300_000;
+
+/// Each further interface of a VM takes one of the PCI slots 21 to 28.
+pub const INTERFACES_PER_INSTANCE_MAX: usize = 8;
+/// A host copies each frame to all other interfaces of its segment.
+pub const INTERFACES_PER_SEGMENT_MAX: usize = 32;
+/// Each segment that spans hosts has a device on each of them.
+pub const SEGMENTS_PER_PROJECT_MAX: usize = 500;
+/// The frames that one interface may send in a second, counted once for each copy that its host makes.
+/// More would let one guest keep a core of the host busy.
+pub const SEGMENT_FRAMES_PER_SECOND_MAX: u32 = 200_000;
+/// The share of those that may be broadcast or multicast, which every receiver must process.
+pub const SEGMENT_BROADCASTS_PER_SECOND_MAX: u32 = 10_000;
+/// A capture of an interface ends after this time.
+pub const CAPTURE_SECONDS_MAX: u32 = 600;
+/// A capture of an interface ends at this size.
+pub const CAPTURE_BYTES_MAX: usize = 64 << 20;
+/// Each lab's definition stays in the controllers' memory.
+pub const LABS_PER_PROJECT_MAX: usize = 50;
+/// A lab is made in one log entry.
+pub const SERVERS_PER_LAB_MAX: usize = 32;
+/// The name of a server's instance joins the lab's name and the server's, and has at most 63 bytes.
+pub const LAB_NAME_BYTES_MAX: usize = 30;
+/// A lab's files are sent in one request.
+pub const LAB_FILES_MAX: usize = 1_000;
+/// The same request has at most this many bytes of files.
+pub const LAB_SOURCE_BYTES_MAX: usize = 2 << 20;
+/// The packed files and start scripts of all servers are part of a lab's record.
+pub const LAB_USER_DATA_BYTES_MAX: usize = 256 << 10;

@@ -97,4 +97,8 @@ pub struct Entry {
     pub is_brief: bool,
     #[n(8)]
     pub lacks_guest_agent: bool,
+    /// A lab's server is awake and idle, and waits for the others.
+    #[cbor(n(9), skip_if = "std::ops::Not::not")]
+    #[serde(default)]
+    pub is_idle: bool,
 }

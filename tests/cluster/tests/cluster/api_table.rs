@@ -67,6 +67,8 @@ InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingD
 InvoiceService: GetInvoice v, ListInvoices v, SetBuyer p, SetInvoicePaid a, SetSeller a
 InvoiceService: SetExchangeRate a, SetNextInvoiceNumber a, SetVatRate a
 JoinService: Join *, RenewCertificate AC
+LabService: AllowNetworkAdmin a, ApplyLab m, ControlLab m, DeleteLab m, GetLab v, GetLabSettings v
+LabService: ListLabs v, MapLabImage a, PlanLab m
 LabelService: GetLabels v, SetLabels m
 LaunchTemplateService: CreateLaunchTemplate m, DeleteLaunchTemplate m, ListLaunchTemplates v
 LaunchTemplateService: ListLaunchTemplateVersions m, UpdateLaunchTemplate m
@@ -105,6 +107,7 @@ ScalingGroupService: ListScalingGroupMembers v, ListScalingGroups v, UpdateScali
 SecurityGroupService: AddSecurityRule m, CreateSecurityGroup m, DeleteSecurityGroup m
 SecurityGroupService: GetSecurityGroup v, ListSecurityGroups v, RemoveSecurityRule m
 SecurityGroupService: ChangeSecurityRules m, SetInstanceSecurityGroups m
+SegmentService: CapturePackets m, CreateSegment m, DeleteSegment m, ListSegments v, SetCable m
 SiteService: DiscardMail a, GetSite o, GetSiteProfile *, ListMail o, RetryMail a, TestMail a
 SiteService: UpdateSite a
 SnapshotService: CreateSnapshot m, DeleteSnapshot m, GetSnapshot v, ListSnapshots v
@@ -219,6 +222,11 @@ impl World {
         other(&["backup", "create", "theirs", "--name", "theirs"])?;
         let backup = other(&["backup", "show", "theirs"])?;
         let list = other(&["prefix-list", "create", "theirs", "192.0.2.0/24"])?;
+        crate::changes::await_version(cloud, 4)?;
+        let segment = other(&["segment", "create", "theirs"])?;
+        let file = cloud.scratch().join("theirs.toml");
+        std::fs::write(&file, "[servers.pc]\nimage = 'micro'")?;
+        let lab = other(&["lab", "up", &file.to_string_lossy(), "--without-servers"])?;
         let operations = other(&["operation", "list"])?;
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");
         anyhow::ensure!(find_id(&image).is_some(), "{image}");
@@ -231,6 +239,8 @@ impl World {
             ("volume", id(&volume)?),
             ("backup", id(&backup)?),
             ("prefix_list", id(&list)?),
+            ("segment", id(&segment)?),
+            ("lab", id(&lab)?),
             ("operation", id(&operations)?),
         ]))
     }
@@ -544,6 +554,18 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
         "RouteService/SetAclEntry" => serde_json::json!({"entry": {"number": 200}}),
         "NetworkService/ExplainPath" => {
             serde_json::json!({"from": nowhere, "to": nowhere, "port": 80})
+        }
+        other => lab_base(other),
+    }
+}
+
+fn lab_base(method: &str) -> serde_json::Value {
+    match method {
+        "ChildService/SetClassTemplate" => serde_json::json!({"class_name": "spoilt"}),
+        "LabService/MapLabImage" => serde_json::json!({"name": "spoilt", "image": "nowhere"}),
+        "SegmentService/CreateSegment" => serde_json::json!({"name": "spoilt"}),
+        "SegmentService/CapturePackets" | "SegmentService/SetCable" => {
+            serde_json::json!({"instance": "mine", "interface": "eth1"})
         }
         other => storage_base(other),
     }

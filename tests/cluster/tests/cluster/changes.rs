@@ -82,14 +82,14 @@ pub fn refused_for(cloud: &Cloud, line: &str, code: i32, cause: &str) -> Result<
     Ok(error)
 }
 
-fn text(value: &Value) -> Result<&str> {
+pub fn text(value: &Value) -> Result<&str> {
     value
         .as_str()
         .with_context(|| format!("{value} is no text"))
 }
 
 /// JSON has 64-bit numbers as text.
-fn number(value: &Value) -> Result<i64> {
+pub fn number(value: &Value) -> Result<i64> {
     value.as_i64().map_or_else(|| Ok(text(value)?.parse()?), Ok)
 }
 

@@ -3,6 +3,8 @@
 pub mod firewall;
 pub mod host_network;
 pub mod internet;
+pub mod labs;
 pub mod load_balancer;
 pub mod networks;
+pub mod segments;
 pub mod uplink;

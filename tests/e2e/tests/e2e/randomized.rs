@@ -11,6 +11,7 @@ mod flows;
 mod guests;
 mod hosts;
 mod imports;
+mod labs;
 mod model;
 mod networks;
 mod options;
@@ -112,7 +113,8 @@ const RARE: [(&str, Action); 27] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 21] = [
+const ONCE: [Once; 22] = [
+    ("wire_labs", labs::wire),
     ("teach", classes::teach),
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
@@ -258,6 +260,16 @@ fn open_flows_pass_where_they_are_explained() -> Result<()> {
     let history = |world: &mut World| {
         flows::open(world)?;
         flows::disturb(world)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
+#[test]
+#[ignore = "suite network"]
+fn frames_of_labs_go_where_the_model_has_cables() -> Result<()> {
+    let history = |world: &mut World| {
+        labs::wire(world)?;
+        check::nothing_is_left(world)
     };
     play(1, 0, false, history).map(drop)
 }

@@ -85,11 +85,25 @@ impl Sleepers {
     pub(super) fn end(&mut self, id: InstanceId) {
         self.wake(id, false);
         self.shutting_down.remove(&id);
+        let idle = self
+            .journals
+            .get_mut(&id)
+            .filter(|journal| journal.last.is_idle);
+        if let Some(journal) = idle {
+            journal.add(self.now_ms, |status| status.is_idle = false);
+            self.has_unreported_change = true;
+        }
     }
 
     pub(super) fn forget(&mut self, id: InstanceId) {
         self.journals.remove(&id);
     }
+}
+
+/// Returns whether the guest is awake in a lab. It then sleeps only when the leader asks for that.
+fn reports_idleness(journal: &Journal) -> bool {
+    let is_resting = journal.last.is_asleep || journal.last.is_brief;
+    journal.orders.with_lab && !is_resting && journal.request().is_none()
 }
 
 impl World {
@@ -132,6 +146,15 @@ impl World {
             true => journal.heeds_traffic(sleepers.now_ms),
             false => is_able && !journal.is_full() && journal.orders.policy.after_seconds.is_some(),
         };
+        if reports_idleness(journal) {
+            let is_idle = may_change && journal.last.is_idle != is_due;
+            if is_idle == journal.last.is_idle {
+                return None;
+            }
+            journal.add(sleepers.now_ms, |status| status.is_idle = is_idle);
+            sleepers.has_unreported_change = true;
+            return is_idle.then_some("a server of a lab became idle");
+        }
         let is_work_over =
             is_calm && !was_asleep && journal.last.is_brief && is_able && !journal.is_full();
         let spontaneous = (is_work_over || (is_due && may_change)).then_some(!was_asleep);

@@ -18,7 +18,7 @@ use nube_state::{Blob, Command, DesiredState, Outcome, Refusal, State, codec};
 use nube_types::ProjectId;
 
 use super::hours::Hours;
-use super::{fail, hold};
+use super::{fail, hold, labs};
 use crate::marks::Marks;
 
 #[derive(Default)]
@@ -69,16 +69,17 @@ fn history(state: &State, files: &[Contents]) -> (Vec<Transition>, Vec<UsageInte
 
 /// A limit admits nothing that adds to the bill (D9), and a retired type is not launched.
 fn check_admitted(before: &State, command: &Command, after: &State) {
+    for launch in labs::launches(command) {
+        let size = &launch.instance_type;
+        let is_refused = after.instances.len() == before.instances.len();
+        let holds = is_refused || !instance_type::is_retired(before, size);
+        hold("state", holds, || {
+            format!("the retired {size} was launched at {}", after.index)
+        });
+    }
     let project = match command {
-        Command::LaunchInstances(launch) => {
-            let size = &launch.instance_type;
-            let is_refused = after.instances.len() == before.instances.len();
-            let holds = is_refused || !instance_type::is_retired(before, size);
-            hold("state", holds, || {
-                format!("the retired {size} was launched at {}", after.index)
-            });
-            launch.project
-        }
+        Command::LaunchInstances(launch) => launch.project,
+        Command::ChangeLab(change) => change.project,
         Command::ChangeInstance(change) if change.action == PowerAction::Start => change.project,
         _ => return,
     };
@@ -115,7 +116,7 @@ impl Books {
     pub fn compares(before: &State, command: &Command) -> bool {
         match command {
             Command::EnforceBudget(_) | Command::AdvanceChild(_) | Command::ArchiveRows(_) => true,
-            Command::LaunchInstances(_) | Command::ChangeInstance(_) => {
+            Command::LaunchInstances(_) | Command::ChangeInstance(_) | Command::ChangeLab(_) => {
                 !before.accounts.is_empty() || !before.books.is_empty()
             }
             _ => false,

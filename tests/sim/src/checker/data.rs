@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nube_state::cluster::operation::Operation;
+use nube_state::cluster::operation::{self, Operation};
 use nube_state::command::PowerAction;
+use nube_state::compute::lab::change::{ChangeLab, LabEdit};
 use nube_state::identity::class;
 use nube_state::storage::backup::Origin;
-use nube_state::storage::{loss, volume};
+use nube_state::storage::{loss, restore, volume};
 use nube_state::{Command, DesiredState, Outcome, State};
 use nube_types::{InstanceId, NodeId, VolumeId};
 
@@ -51,6 +52,23 @@ pub fn is_dispensable(state: &State, disk: Origin) -> bool {
     }
 }
 
+/// Returns the server whose disk this operation saves before a reset.
+fn server_to_reset(operation: &Operation) -> Option<InstanceId> {
+    match operation.as_backup()?.purpose {
+        Some(class::Purpose::Reset(server, _)) => Some(server),
+        _ => None,
+    }
+}
+
+/// Returns whether a reset has just kept a backup of the operation's disk, which a failed one does not.
+fn is_kept_for_undo(state: &State, operation: &Operation) -> bool {
+    let coursework = state.coursework.get(&operation.project);
+    let last = coursework.and_then(|coursework| coursework.replaced_disks.last());
+    let new = last.filter(|disk| disk.replaced_at == state.time);
+    let backup = new.and_then(|disk| state.backups.get(&disk.backup));
+    backup.is_some_and(|backup| backup.origin == operation.disk)
+}
+
 impl Data {
     pub fn next_number(&mut self) -> u64 {
         self.number += 1;
@@ -70,14 +88,19 @@ impl Data {
             Command::ChangeInstance(change) if change.action == PowerAction::Delete => {
                 self.unknown.remove(&Origin::Instance(change.instance));
             }
-            Command::ResetSeat(project, _) => self.note_reset(state, *project),
+            Command::ChangeLab(change) => self.note_lab(state, change),
+            Command::ResetSeat(project, _, named) => {
+                let servers = class::servers(state, *project);
+                let first = servers.first().map(|(_, server)| server.id);
+                if let Some(server) = named.or(first) {
+                    self.note_reset(state, server);
+                }
+            }
             Command::FinishBackup(id, _) => {
-                let operation = state.operations.get(id).filter(|operation| {
-                    let purpose = operation.as_backup().and_then(|job| job.purpose.as_ref());
-                    matches!(purpose, Some(class::Purpose::Reset(..)))
-                });
-                if let Some(operation) = operation {
-                    self.note_reset(state, operation.project);
+                let operation = state.operations.get(id);
+                let saved = operation.filter(|operation| is_kept_for_undo(state, operation));
+                if let Some(server) = saved.and_then(server_to_reset) {
+                    self.note_reset(state, server);
                 }
             }
             Command::ReplaceInstance(replace) => {
@@ -134,12 +157,38 @@ impl Data {
     }
 
     /// A reset replaces the disk at once, or after its backup.
-    fn note_reset(&mut self, state: &State, project: nube_types::ProjectId) {
-        let coursework = state.coursework.get(&project);
-        let has_failed = coursework.is_some_and(|coursework| !coursework.reset_problem.is_empty());
-        let is_done = !has_failed && !class::reset::is_under_way(state, project);
-        if let Some(server) = class::server(state, project).filter(|_| is_done) {
-            self.note_replacement(state, server.id);
+    fn note_reset(&mut self, state: &State, server: InstanceId) {
+        let awaits_backup =
+            operation::running(state).any(|operation| server_to_reset(operation) == Some(server));
+        let restore = restore::of_instance(state, server).and_then(Operation::as_restore);
+        let awaits_restore = restore.is_some_and(|job| job.to.is_none());
+        if !awaits_backup && !awaits_restore {
+            self.note_replacement(state, server);
+        }
+    }
+
+    fn note_lab(&mut self, state: &State, command: &ChangeLab) {
+        match &command.change {
+            LabEdit::Up(up) => {
+                for reset in &up.resets {
+                    self.note_replacement(state, reset.instance);
+                }
+            }
+            LabEdit::Delete => {
+                for instance in state.instances_of(command.project, None) {
+                    if instance
+                        .member()
+                        .is_some_and(|member| member.lab == command.id)
+                    {
+                        self.unknown.remove(&Origin::Instance(instance.id));
+                    }
+                }
+            }
+            LabEdit::Wake
+            | LabEdit::Sleep
+            | LabEdit::SleepIfIdle
+            | LabEdit::Stop
+            | LabEdit::EndReset { .. } => {}
         }
     }
 

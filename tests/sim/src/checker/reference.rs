@@ -19,7 +19,7 @@ use super::data::Data;
 use super::groups::Groups;
 use super::reports::Reports;
 use super::storage::Storage;
-use super::{fail, hold, networks, settings};
+use super::{fail, hold, labs, networks, settings};
 use crate::clock::{Calendar, Clock};
 use crate::cluster_restore::note_restore;
 
@@ -196,6 +196,7 @@ impl Reference {
             self.check_revocation(issued, command, &outcome);
             let marks = &mut self.books.marks;
             networks::applied(&self.state, &envelope.command, &outcome, marks);
+            labs::applied(&self.state, command, &outcome, marks);
         }
         if let Some(earlier) = earlier {
             self.books.check_entry((&earlier, &self.state), command);
@@ -214,10 +215,9 @@ impl Reference {
         }
         self.check_state(index, &envelope.command);
         let hash = codec::replica_hash(&self.state);
-        let data = data.to_vec();
         let entry = Entry {
             term,
-            data,
+            data: data.to_vec(),
             outcome,
             hash,
         };
@@ -243,7 +243,11 @@ impl Reference {
     /// A launch stays within its project's quota (C19). The quota may be lowered later, even below
     /// current usage.
     fn check_quota(&self, index: u64, command: &Command, outcome: &Outcome) {
-        let (Command::LaunchInstances(launch), Outcome::Instances(_)) = (command, outcome) else {
+        let launches = labs::launches(command);
+        let Some(launch) = launches
+            .last()
+            .filter(|_| !matches!(outcome, Outcome::Refused(_)))
+        else {
             return;
         };
         let Some(size) = self.state.instance_types.get(&launch.instance_type) else {

@@ -17,7 +17,7 @@ use nube_state::State;
 use nube_types::{InstanceId, NodeId};
 use prost::Message;
 
-use super::{fail, hold};
+use super::{fail, hold, labs};
 use crate::world::World;
 
 /// A message that is delayed for longer is not checked.
@@ -133,6 +133,7 @@ fn check_networks(node: NodeId, state: &State, records: &Mirror<Bytes>) {
         }));
         own.extend(assemble(parts, node));
     }
+    labs::check_cables(node, state, &own);
     let sorted = |mut networks: Vec<DesiredNetwork>| {
         for network in &mut networks {
             network.ports.sort_by(|a, b| a.address.cmp(&b.address));

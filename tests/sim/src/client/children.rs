@@ -4,6 +4,7 @@
 use nube_state::billing::budget::{self, child_limit};
 use nube_state::cluster::version;
 use nube_state::command::CloseProject;
+use nube_state::compute::lab;
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::child::seat::{Attendee, Seat};
 use nube_state::identity::child::{self, CreateChild, UpdateChild};
@@ -46,6 +47,7 @@ pub fn draw(
                     parent: project,
                     class: name("class"),
                     image: state.images.iter().choose(random)?.id,
+                    lab: None,
                 })
             }
             Some(_) => create(random, state, project, fresh),
@@ -83,6 +85,7 @@ fn create(random: &mut StdRng, state: &State, parent: ProjectId, fresh: &str) ->
             people: people(fresh),
             image: ImageId(0),
             instance_type: TYPE.to_owned(),
+            lab: lab::of_project(state, parent).next().map(|lab| lab.id),
         }),
     }))
 }

@@ -46,7 +46,7 @@ pub fn draw(
             let instance = state.instances_of(project, None).choose(random)?;
             timetable(random, state, Owner::Instance(project, instance.id))
         }
-        5 | 6 => Command::ResetSeat(project, replacement(random, state, project)?),
+        5 | 6 => Command::ResetSeat(project, replacement(random, state, project)?, None),
         7 if student.removed.is_none() => Command::RemoveSeat(project),
         7 | 8 => Command::Reseat(project, String::new(), people(fresh)),
         9 | 10 => Command::NoteUpload(NoteUpload {
@@ -89,7 +89,10 @@ fn timetable(random: &mut StdRng, state: &State, owner: Owner) -> Command {
 fn replacement(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Replacement> {
     Some(match reset::previous_disk(state, project) {
         Some(disk) if random.random() => Replacement::Backup(disk.backup),
-        _ => Replacement::Template(class::server(state, project)?.image, Vec::new().into()),
+        _ => {
+            let (_, server) = *class::servers(state, project).first()?;
+            Replacement::Template(server.image, Vec::new().into())
+        }
     })
 }
 

@@ -388,6 +388,7 @@ pub(super) fn launch(
         expose: None,
         sleep_policy: settings::sleep_policy(state),
         new_volumes: None,
+        segments: None,
     });
     Made::Command(Box::new(command))
 }

@@ -190,6 +190,10 @@ impl SleepTask<'_> {
         held: &mut Option<HeldFrames>,
     ) -> Result<()> {
         self.measure(meter, live).await?;
+        self.status.send_if_modified(|status| {
+            status.report_idleness();
+            false
+        });
         if !self.status.borrow().should_sleep() {
             return Ok(());
         }

@@ -251,7 +251,10 @@ impl SnapshotBuilder {
             &self.cgroups,
             (record, &[]),
             (directory, CGROUP.to_owned()),
-            (tap, None),
+            start::OpenDevices {
+                tap,
+                ..Default::default()
+            },
             mode,
         )?;
         // Starting blocks until the child's `exec`, which takes long at the lowest priority.

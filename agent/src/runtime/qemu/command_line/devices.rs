@@ -11,9 +11,10 @@
 //! | 17 | the display adapter, from version 2 |
 //! | 18 | the balloon, which only reports free pages, from version 2 |
 //! | 19, 20 | the tablet and the controller of the CD drives, from version 2; see `peripherals` |
+//! | 21 to 28 | the cards of the further interfaces |
 //!
 //! In rescue, the rescue system's disk has slot 1, and the root disk 16. New devices take slots
-//! from 21 on, with a new version.
+//! from 29 on, with a new version.
 
 use nube_types::hardware::{Devices, DiskBus, MachineType, NetworkCard, VERSION_DEVICES};
 use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
@@ -28,6 +29,8 @@ const SEED_SLOT: u8 = 2;
 const OTHER_DISK_SLOT: u8 = 16;
 const DISPLAY_SLOT: u8 = 17;
 const BALLOON_SLOT: u8 = 18;
+/// The script of a lab's VM finds its interfaces by these slots.
+const FURTHER_CARD_SLOTS: std::ops::RangeInclusive<u8> = 21..=28;
 /// Each queue costs the guest two interrupts and their buffers, and the host a thread.
 const NETWORK_QUEUES_MAX: u32 = 8;
 const IO_THREAD: &str = "io";
@@ -188,27 +191,39 @@ fn disks(spec: &GuestSpec, descriptors: &Descriptors) -> Vec<Value> {
     entries
 }
 
-fn network_card(spec: &GuestSpec) -> Value {
-    let slot = network_slot(spec);
-    let card = match spec.hardware.devices.network_card {
-        NetworkCard::Virtio => {
-            let mut card = virtio(spec, pci("virtio-net-pci", slot));
-            if let queues @ 2.. = network_queues(spec) {
-                // Each queue has a vector per direction. The control queue and changes of the
-                // configuration need two more.
-                card = with(card, json!({ "mq": true, "vectors": 2 * queues + 2 }));
-            }
-            with(card, json!({ "host_mtu": spec.port.mtu }))
-        }
+fn card(spec: &GuestSpec, slot: u8) -> Value {
+    match spec.hardware.devices.network_card {
+        NetworkCard::Virtio => virtio(spec, pci("virtio-net-pci", slot)),
         NetworkCard::E1000e => pci("e1000e", slot),
         NetworkCard::E1000 => pci("e1000", slot),
         NetworkCard::Vmxnet3 => pci("vmxnet3", slot),
-    };
+    }
+}
+
+fn network_card(spec: &GuestSpec) -> Value {
+    let mut card = card(spec, network_slot(spec));
+    if let queues @ 2.. = network_queues(spec) {
+        // Each queue has a vector per direction. The control queue and changes of the
+        // configuration need two more.
+        card = with(card, json!({ "mq": true, "vectors": 2 * queues + 2 }));
+    }
+    if spec.hardware.devices.network_card == NetworkCard::Virtio {
+        card = with(card, json!({ "host_mtu": spec.port.mtu }));
+    }
     let mac = mac_text(spec.port.mac);
     with(
         card,
         json!({ "id": "net0", "netdev": "port0", "mac": mac, "romfile": "" }),
     )
+}
+
+/// Returns the cards of the further interfaces, which are of the same model as the first.
+fn further_cards(spec: &GuestSpec) -> impl Iterator<Item = Value> {
+    let interfaces = spec.wiring.interfaces.iter().zip(FURTHER_CARD_SLOTS);
+    interfaces.zip(1..).map(|((interface, slot), number): (_, u8)| {
+        let names = json!({ "id": format!("net{number}"), "netdev": format!("port{number}"), "mac": mac_text(interface.mac), "romfile": "" });
+        with(card(spec, slot), names)
+    })
 }
 
 pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
@@ -217,6 +232,7 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
     }
     let mut entries = disks(spec, descriptors);
     entries.push(network_card(spec));
+    entries.extend(further_cards(spec));
     // On q35, a volume can be hot-plugged only behind a root port.
     if spec.hardware.devices.machine == MachineType::Q35 {
         entries.extend((0..VOLUMES_PER_INSTANCE_MAX).map(|number| {

@@ -45,6 +45,7 @@ fn spec() -> GuestSpec {
             mtu: 1450,
             address_v6: None,
             network_name: String::new(),
+            is_confined: false,
         },
         authorized_keys: vec![format!("ssh-ed25519 AAAA {HOSTILE}")],
         user_data: HOSTILE.as_bytes().to_vec(),
@@ -66,6 +67,7 @@ fn spec() -> GuestSpec {
         media: None,
         tpm: None,
         windows: None,
+        wiring: crate::guest::Wiring::default(),
     }
 }
 
@@ -100,6 +102,7 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
         cpu: None,
         qemu_version: "QEMU 10.0.2".to_owned(),
         has_snapshot_memory: false,
+        segment_taps: Vec::new(),
     }
 }
 

@@ -197,6 +197,14 @@ pub struct Template {
     #[arg(long = "security-group", value_name = "GROUP", add = complete::names("security_group"))]
     pub security_groups: Vec<String>,
 
+    /// Give it a further interface on this segment; repeat for several, 8 at most.
+    #[arg(long = "segment", value_name = "SEGMENT", add = complete::names("segment"))]
+    pub segments: Vec<String>,
+
+    /// Let its routed interface reach only its host. `ssh`, `exec` and the console still work.
+    #[arg(long, requires = "segments")]
+    pub no_way_out: bool,
+
     /// Use only hosts in this zone.
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,

@@ -11,7 +11,7 @@ use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum Class {
-    Create(Create),
+    Create(Box<Create>),
     /// List the project's classes.
     #[command(visible_alias = "ls")]
     List,
@@ -119,8 +119,11 @@ pub struct Create {
     #[arg(long, value_name = "OLD=NEW", value_parser = nube_present::resource::identity::class::parse_rename)]
     pub rename: Vec<(String, String)>,
     /// The image of the servers: one of this project, or a public one.
-    #[arg(long, value_name = "TEMPLATE", add = complete::names("image"))]
-    pub image: String,
+    #[arg(long, value_name = "TEMPLATE", required_unless_present = "lab", add = complete::names("image"))]
+    pub image: Option<String>,
+    /// Give each student a copy of this lab of the project, in place of one server.
+    #[arg(long, conflicts_with_all = ["image", "instance_type"], add = complete::names("lab"))]
+    pub lab: Option<String>,
     /// Instance type. Default: the image's.
     #[arg(long = "type", value_name = "TYPE")]
     pub instance_type: Option<String>,
@@ -151,6 +154,9 @@ pub struct Template {
     /// An image of this project, or a public one.
     #[arg(long, group = "source", add = complete::names("image"))]
     pub image: Option<String>,
+    /// A lab of this project, of which each student gets a copy.
+    #[arg(long, group = "source", add = complete::names("lab"))]
+    pub lab: Option<String>,
     /// Make the template from this instance, as a new version of an image with the class's name.
     #[arg(long, group = "source", value_name = "INSTANCE", add = complete::names("instance"))]
     pub from: Option<String>,
@@ -179,7 +185,7 @@ pub struct Server {
     pub class: String,
     /// An e-mail address, a team or a child project.
     pub student: String,
-    /// Name or id of one of the student's instances. Default: the oldest.
+    /// Name or id of one of the student's instances, such as `lab-router`. Default: the oldest.
     #[arg(long, value_name = "INSTANCE")]
     pub instance: Option<String>,
 }

@@ -21,7 +21,8 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
     let spec = ClassSpec {
         name: name.clone(),
         roster: files::read_argument(&args.roster)?.into(),
-        image: args.image,
+        image: args.image.unwrap_or_default(),
+        lab: args.lab.unwrap_or_default(),
         instance_type: args.instance_type.unwrap_or_default(),
         quota: Some(args.settings.quota()),
         limits: Some(limits),

@@ -3,6 +3,7 @@
 use nube_client::error::{Exit, Result};
 use nube_present::sleep::timetable;
 use nube_present::text::minute;
+use nube_proto::v1::GetLabRequest;
 use nube_proto::v1::{
     ChildState, Class, Collection, DesiredState, Exam, GetOwnClassRequest, Handout, Instance,
     InstanceKind, InstanceState, ListInstancesRequest, Project,
@@ -10,6 +11,8 @@ use nube_proto::v1::{
 
 use crate::pages::billing::bill::cost;
 use crate::pages::billing::budget;
+use crate::pages::compute::lab;
+use crate::sitemap::place_of;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tile, Tone, Value, for_browser};
 use crate::visit::{Role, Visit, now_ms};
 
@@ -62,6 +65,7 @@ pub async fn show(visit: &Visit, project: &Project) -> Result<Page> {
     if may_act && has_room {
         servers = servers.button(Button::new("Launch a server", "/instances/launch"));
     }
+    page.cards.extend(drawing(visit, &list.instances).await?);
     page = page
         .card(servers)
         .card(Card::untitled().with(Part::Tiles(what_is_left(project, &budget.currency))));
@@ -70,6 +74,31 @@ pub async fn show(visit: &Visit, project: &Project) -> Result<Page> {
         .command(Command::new("list"))
         .watch(&["instance", "event"])
         .every(10))
+}
+
+/// Returns the drawing of the first lab that has one of these servers.
+async fn drawing(visit: &Visit, servers: &[Instance]) -> Result<Option<Card>> {
+    let living = servers
+        .iter()
+        .filter(|server| server.desired_state() != DesiredState::Deleted);
+    let Some(id) = living
+        .map(|server| server.lab_id.clone())
+        .find(|id| !id.is_empty())
+    else {
+        return Ok(None);
+    };
+    let open = Button::new("Cables and packets", place_of("lab", &id));
+    let lab = visit
+        .client
+        .call("show lab", GetLabRequest { lab: id })
+        .await?;
+    Ok(lab::drawing(visit, &lab).map(|card| {
+        Card {
+            title: "Your lab".to_owned(),
+            ..card
+        }
+        .button(open)
+    }))
 }
 
 pub async fn show_to_assistant(visit: &Visit) -> Result<Page> {

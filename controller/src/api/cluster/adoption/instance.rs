@@ -122,6 +122,7 @@ fn record(
     };
     let keys = ssh_key::of_project(state, project).filter(|key| has_key(&key.public_key));
     let launch = LaunchInstances {
+        segments: None,
         project,
         instance_type: size.name.clone(),
         image: image.id,

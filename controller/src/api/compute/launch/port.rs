@@ -1,10 +1,13 @@
-//! The network, subnet, address and security groups of a launch.
+//! The network, subnet, address, security groups and segments of a launch.
 
 use nube_proto::v1;
 use nube_state::State;
 use nube_state::network::exposed_port::Service;
 use nube_state::network::network;
+use nube_state::network::segment::Segment;
 use nube_state::network::subnet::{SubnetView, count_free};
+use nube_types::SegmentId;
+use nube_types::limits::INTERFACES_PER_INSTANCE_MAX;
 use nube_types::{Name, NetworkId, ProjectId, SecurityGroupId, SubnetId};
 use tonic::Status;
 
@@ -20,6 +23,7 @@ pub struct Port {
     pub address: Option<u32>,
     pub expose: Option<Vec<Service>>,
     pub security_groups: Vec<SecurityGroupId>,
+    pub segments: Vec<SegmentId>,
 }
 
 /// Chooses a subnet for a launch that names none. Where subnets have zones, the subnet must be
@@ -58,7 +62,10 @@ pub fn check(
     let named = field::optional(&request.network, |name| {
         resolve::network(state, project, name)
     })?;
-    let named = named.map(|network| network.id);
+    let segments = segments(state, project, request)?;
+    let named = named
+        .map(|network| network.id)
+        .or(segments.first().map(|segment| segment.network));
     let (network, subnet) = match request.subnet.as_str() {
         "" => {
             let network = named.or(network::default_of(state, project).map(|network| network.id));
@@ -95,7 +102,30 @@ pub fn check(
         address,
         expose: exposed_port::launch_services(&request.expose)?,
         security_groups: security_group::groups(state, project, &request.security_groups)?,
+        segments: segments.iter().map(|segment| segment.id).collect(),
     })
+}
+
+fn segments<'a>(
+    state: &'a State,
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<Vec<&'a Segment>, Status> {
+    field::at_most(
+        "segments",
+        request.segments.len(),
+        INTERFACES_PER_INSTANCE_MAX,
+    )?;
+    if request.without_way_out && request.segments.is_empty() {
+        let rule =
+            "it needs a segment; for an instance without one, use a network without a gateway";
+        return Err(status::invalid("without_way_out", rule));
+    }
+    request
+        .segments
+        .iter()
+        .map(|name| resolve::owned(state, project, name))
+        .collect()
 }
 
 /// Returns the port that each instance publishes under its name.

@@ -233,6 +233,7 @@ mod test {
                 action,
                 name: name.clone(),
                 seat: child::seat::Seat {
+                    lab: None,
                     class: name.clone(),
                     team: String::new(),
                     people: Vec::new(),

@@ -1,5 +1,6 @@
 //! What a parent's admin or an assistant does with a child's instances.
 
+use super::lab;
 use nube_proto::v1::{self, ChildAction};
 use nube_state::billing::account::suspension;
 use nube_state::command::{ChangeInstance, PowerAction, RebuildInstance};
@@ -7,8 +8,10 @@ use nube_state::compute::instance::sleep;
 use nube_state::identity::child::Child;
 use nube_state::identity::child::seat::Seat;
 use nube_state::identity::class::{self, reset::Replacement};
+use nube_state::storage::backup::protection;
 use nube_state::{Command, DesiredState, Instance, InstanceState, Outcome, State, apply};
 use nube_types::ProjectId;
+use nube_types::TimestampMs;
 use tonic::Status;
 
 use crate::api::compute::{launch, update};
@@ -21,7 +24,7 @@ use crate::wire::status;
 pub const INSTANCE_NAME: &str = "server";
 
 /// Starts or stops all of a child's instances, or puts them to sleep. A reset rebuilds only the
-/// oldest instance, or launches one if the child has none.
+/// class's servers, and launches those that the child lacks.
 pub async fn run(
     context: &Context,
     permit: &Permit,
@@ -38,8 +41,11 @@ pub async fn run(
     let for_each = |command: fn(&Instance) -> Option<Command>| {
         Vec::from_iter(instances.iter().copied().filter_map(command))
     };
+    let mut lacks_servers = false;
     let commands = match change.action() {
-        ChildAction::Start => for_each(|instance| Some(power(instance, PowerAction::Start))),
+        ChildAction::Start => {
+            for_each(|instance| (!instance.is_aside()).then(|| power(instance, PowerAction::Start)))
+        }
         ChildAction::Stop => for_each(|instance| Some(power(instance, PowerAction::Stop))),
         ChildAction::Sleep => for_each(put_to_sleep),
         ChildAction::Reset if permit.assisting.is_some() => {
@@ -49,23 +55,17 @@ pub async fn run(
         }
         ChildAction::Reset | ChildAction::ResetKeepingDisk => {
             warn_of_deadline(&state, child.project);
-            match class::server(&state, child.project) {
-                None => return launch(context, permit, change, child.project, seat(child)?).await,
-                Some(server) if change.action() == ChildAction::Reset => {
-                    reset(context, &state, server, seat(child)?)?
-                }
-                Some(_) => {
-                    let user_data = launch::user_data(context, child.project, &[])?;
-                    vec![Command::ResetSeat(
-                        child.project,
-                        Replacement::Template(seat(child)?.image, user_data.into()),
-                    )]
-                }
+            let keeps_disks = change.action() == ChildAction::ResetKeepingDisk;
+            lacks_servers = match seat(child)?.lab {
+                Some(_) => !lab::missing(&state, child.project).is_empty(),
+                None => class::server(&state, child.project).is_none(),
+            };
+            match seat(child)?.lab {
+                Some(_) => reset_lab(context, &state, child.project, keeps_disks)?,
+                None => reset(context, &state, child, keeps_disks)?,
             }
         }
-        ChildAction::UndoReset => {
-            Vec::from_iter(undo_reset(&state, child.project, change.since_ms)?)
-        }
+        ChildAction::UndoReset => undo_reset(&state, child.project, change.since_ms)?,
         ChildAction::Unspecified => {
             return Err(status::invalid(
                 "action",
@@ -74,6 +74,12 @@ pub async fn run(
         }
     };
     rehearse(&state, permit, &commands)?;
+    if lacks_servers && commands.is_empty() {
+        return launch(context, permit, change, child.project, seat(child)?).await;
+    } else if lacks_servers {
+        let step = change.aside();
+        launch(context, permit, &step, child.project, seat(child)?).await?;
+    }
     change.end_dry_run()?;
     // The last command carries the request's id, so that a retry resets nothing twice.
     let Some((last, earlier)) = commands.split_last() else {
@@ -114,17 +120,32 @@ fn warn_of_deadline(state: &State, project: ProjectId) {
 
 /// Returns no command for a server that was not reset since the given time, so that a whole class can
 /// return to it.
-fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Option<Command>, Status> {
-    let mut disks = class::reset::replaced_disks(state, project).map(|(disk, _)| disk);
-    let disk = match since_ms {
-        0 => disks.last(),
-        _ => disks.find(|disk| disk.replaced_at.0 >= since_ms),
-    };
-    if let Some(disk) = disk {
-        return Ok(Some(Command::ResetSeat(
+fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Vec<Command>, Status> {
+    // A lab's last reset may have left some of its servers alone.
+    let last_of_lab =
+        nube_state::compute::lab::copy_in(state, project).and_then(|copy| copy.reset_at);
+    let since = Some(TimestampMs(since_ms))
+        .filter(|_| since_ms > 0)
+        .or(last_of_lab);
+    let undo = |(_, server): (&str, &Instance)| {
+        let origin = protection::root_disk(state, server.id);
+        let mut disks = class::reset::replaced_disks(state, project)
+            .filter(|(_, backup)| backup.origin == origin)
+            .map(|(disk, _)| disk);
+        let disk = match since {
+            None => disks.last(),
+            Some(since) => disks.find(|disk| disk.replaced_at >= since),
+        };
+        Some(Command::ResetSeat(
             project,
-            Replacement::Backup(disk.backup),
-        )));
+            Replacement::Backup(disk?.backup),
+            Some(server.id),
+        ))
+    };
+    let mut commands = Vec::from_iter(class::servers(state, project).into_iter().filter_map(undo));
+    if !commands.is_empty() {
+        commands.extend(since.and_then(|since| lab::end_of_reset(state, project, Some(since))));
+        return Ok(commands);
     }
     if since_ms == 0 {
         let text = "no earlier disk of this server is kept".to_owned();
@@ -134,7 +155,7 @@ fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Option
         "{} stays as it is, because no reset since then has kept a disk of it",
         nube_state::billing::account::project_name(state, project)
     ));
-    Ok(None)
+    Ok(Vec::new())
 }
 
 fn seat(child: &Child) -> Result<&Seat, Status> {
@@ -167,38 +188,75 @@ fn put_to_sleep(instance: &Instance) -> Option<Command> {
     ))
 }
 
-/// Returns the commands that rebuild an instance from the seat's template, without its user-data.
-/// They also turn its delete protection off.
+/// Returns the commands that rebuild the child's one server from the seat's template, without its
+/// user-data.
 fn reset(
     context: &Context,
     state: &State,
-    instance: &Instance,
-    seat: &Seat,
+    child: &Child,
+    keeps_disk: bool,
 ) -> Result<Vec<Command>, Status> {
-    let mut commands = Vec::new();
-    if instance.protected {
-        let unprotect = v1::UpdateInstanceRequest {
-            instance: instance.id.to_string(),
-            delete_protection: Some(false),
-            ..Default::default()
-        };
-        commands.push(update::command(
-            context,
-            state,
-            instance.project,
-            &unprotect,
-        )?);
+    let Some(server) = class::server(state, child.project) else {
+        return Ok(Vec::new());
+    };
+    let image = seat(child)?.image;
+    let user_data = launch::user_data(context, child.project, &[])?;
+    if keeps_disk {
+        return Ok(vec![Command::ResetSeat(
+            child.project,
+            Replacement::Template(image, user_data.into()),
+            None,
+        )]);
     }
+    let mut commands = unprotect(context, state, child.project)?;
     commands.push(Command::RebuildInstance(RebuildInstance {
-        project: instance.project,
-        instance: instance.id,
-        image: seat.image,
-        user_data_sealed: Some(launch::user_data(context, instance.project, &[])?),
+        project: child.project,
+        instance: server.id,
+        image,
+        user_data_sealed: Some(user_data),
     }));
     Ok(commands)
 }
 
-/// Launches a seat's instance. `child` must be a child of the permit's project.
+/// A server that the class's lab no longer has is stopped, or deleted if disks are not kept.
+fn reset_lab(
+    context: &Context,
+    state: &State,
+    child: ProjectId,
+    keeps_disks: bool,
+) -> Result<Vec<Command>, Status> {
+    let mut commands = Vec::new();
+    if keeps_disks {
+        commands.extend(lab::resets_keeping_disks(context, state, child)?);
+    } else {
+        commands.extend(unprotect(context, state, child)?);
+        commands.extend(
+            lab::left_over(state, child)
+                .into_iter()
+                .map(|server| power(server, PowerAction::Delete)),
+        );
+        commands.extend(lab::reset_discarding_disks(context, state, child)?);
+    }
+    commands.extend(lab::end_of_reset(state, child, None));
+    Ok(commands)
+}
+
+/// Returns the commands that turn the delete protection of the class's servers off.
+fn unprotect(context: &Context, state: &State, child: ProjectId) -> Result<Vec<Command>, Status> {
+    let servers = class::servers(state, child).into_iter();
+    let protected = servers.filter(|(_, server)| server.protected);
+    let commands = protected.map(|(_, server)| {
+        let request = v1::UpdateInstanceRequest {
+            instance: server.id.to_string(),
+            delete_protection: Some(false),
+            ..Default::default()
+        };
+        update::command(context, state, child, &request)
+    });
+    commands.collect()
+}
+
+/// Launches a seat's instance or lab. `child` must be a child of the permit's project.
 pub async fn launch<T: Sync>(
     context: &Context,
     permit: &Permit,
@@ -210,6 +268,9 @@ pub async fn launch<T: Sync>(
         project: child,
         ..permit.caller()
     };
+    if seat.lab.is_some() {
+        return lab::launch(context, permit, change, &in_child).await;
+    }
     let request = v1::LaunchInstancesRequest {
         name: INSTANCE_NAME.to_owned(),
         image: seat.image.to_string(),

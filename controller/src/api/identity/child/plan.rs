@@ -4,6 +4,8 @@
 mod matching;
 mod spec;
 
+pub use self::spec::class_lab;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use nube_billing::UtcMonth;
@@ -290,7 +292,9 @@ impl Plan {
             &child.limits,
         ));
         if child.removed.is_none()
-            && (child.limits != self.spec.limits || seat.image != wanted.image)
+            && (child.limits != self.spec.limits
+                || seat.lab != wanted.lab
+                || (seat.lab.is_none() && seat.image != wanted.image))
         {
             warning::add("those who are in the class already keep their template, limits and end");
         }
@@ -322,8 +326,12 @@ impl Plan {
                 ..seat.clone()
             },
             uninvited: addresses(wanted.people.iter().filter(is_uninvited)),
-            needs_instance: state.project_use(project.id).instances == 0
-                && can_launch(state, project, seat),
+            needs_instance: match seat.lab {
+                Some(_) => super::lab::can_launch(state, project)?,
+                None => {
+                    state.project_use(project.id).instances == 0 && can_launch(state, project, seat)
+                }
+            },
             leaving: addresses(seat.people.iter().filter(is_leaving)),
         };
         if !seat.team.is_empty() && !step.leaving.is_empty() {
@@ -388,19 +396,26 @@ impl Plan {
     fn check_capacity(&mut self, context: &Context, state: &State) -> Result<(), Status> {
         let launches = self.steps.iter().filter(|step| step.needs_instance).count();
         let added = launches.saturating_sub(self.departing(state).len());
-        self.spec.launch.names = vec![field::host_name("name", control::INSTANCE_NAME)?; added];
-        launch::place(context, state, &self.spec.launch)
-            .refusal
-            .map_or(Ok(()), Err)
+        let names = vec![field::host_name("name", control::INSTANCE_NAME)?; added];
+        for launch in &mut self.spec.launches {
+            launch.names.clone_from(&names);
+        }
+        launch::check_room_for_all(context, state, &self.spec.launches)
     }
 
     pub fn message(&self) -> v1::ClassPlan {
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        let has_lab = self.spec.seats.iter().any(|seat| seat.lab.is_some());
         v1::ClassPlan {
             changes: self.steps.iter().map(Step::message).collect(),
             children: count(self.spec.seats.len()),
             people: count(self.spec.seats.iter().map(|seat| seat.people.len()).sum()),
-            instance_type: self.spec.launch.size.name.clone(),
+            instance_type: self.spec.launches[0].size.name.clone(),
+            lab_servers: if has_lab {
+                count(self.spec.launches.len())
+            } else {
+                0
+            },
             highest_cost_nanos: self.highest_cost.0,
             currency: self.currency.clone(),
             needs_links: self.needs_links,
@@ -453,7 +468,12 @@ impl Step {
             });
         }
         if self.needs_instance {
-            parts.push("launch a server".to_owned());
+            let what = if self.seat.lab.is_some() {
+                "its lab"
+            } else {
+                "a server"
+            };
+            parts.push(format!("launch {what}"));
         }
         v1::ClassChange {
             kind: kind.into(),

@@ -28,9 +28,12 @@ const RESULTS_FILE: &str = "RESULTS.txt";
 const LATE_MS: u64 = 15 * 60_000;
 const NOTES_PER_STUDENT_MAX: usize = 100;
 
+/// One server of a student.
 struct Student {
     /// The name of the student's folder in the archive.
     name: String,
+    /// The server's name in its lab, which is that of a folder in the student's. It may be empty.
+    server: String,
     /// The error says why there is no backup.
     backup: Result<Backup, String>,
     /// It names the disk that a reset had replaced shortly before the deadline.
@@ -46,42 +49,72 @@ struct Job {
     download: Download,
 }
 
+impl Student {
+    /// Returns the folders that lead from the archive's top to its files.
+    fn folders(&self) -> Vec<&str> {
+        let folders = [self.name.as_str(), &self.server].into_iter();
+        folders.filter(|folder| !folder.is_empty()).collect()
+    }
+}
+
+fn backup_of(state: &State, submission: &Submission) -> Result<Backup, String> {
+    match submission {
+        Submission::Waiting { problem, .. } => Err(format!(
+            "not collected yet; download it again later. {problem}"
+        )),
+        Submission::Missing(cause) => Err(cause.clone()),
+        Submission::Collected(id) => state
+            .backups
+            .get(id)
+            .cloned()
+            .ok_or_else(|| "the project is being deleted".to_owned()),
+    }
+}
+
 fn students(state: &State, class: &Class, collection: &Collection) -> Vec<Student> {
     let mut students = Vec::new();
     let mut names = BTreeSet::new();
     for child in class::seats(state, class.parent, &class.name) {
-        let backup = match collection.submission(state, child.project) {
-            None if child.removed.is_some() => continue,
-            None => Err("not in the class at the deadline".to_owned()),
-            Some(Submission::Waiting { problem, .. }) => Err(format!(
-                "not collected yet; download it again later. {problem}"
-            )),
-            Some(Submission::Missing(cause)) => Err(cause.clone()),
-            Some(Submission::Collected(id)) => state
-                .backups
-                .get(id)
-                .cloned()
-                .ok_or_else(|| "the project is being deleted".to_owned()),
-        };
+        let submissions = collection.submissions(state, child.project).into_iter();
+        let mut backups = Vec::from_iter(
+            submissions.map(|(server, submission)| (server, backup_of(state, submission))),
+        );
+        if backups.is_empty() {
+            if child.removed.is_some() {
+                continue;
+            }
+            backups.push(("", Err("not in the class at the deadline".to_owned())));
+        }
         // Some file systems ignore the case of names.
         let mut name = safe_name(&view::student(state, child));
         if !names.insert(name.to_lowercase()) {
             name = format!("{name} ({})", child.project);
         }
-        let replaced = class::reset::replaced_disks(state, child.project)
-            .filter(|(disk, _)| disk.replaced_at < collection.deadline);
-        let reset_note = replaced.last().map(|(disk, backup)| {
-            format!(
-                "its disk was replaced at {}; backup {} has the one before",
-                time(disk.replaced_at.0),
-                backup.name
-            )
-        });
-        students.push(Student {
-            name,
-            backup,
-            reset_note,
-        });
+        for (server, backup) in backups {
+            let is_of_server = |replaced: &Backup| {
+                server.is_empty()
+                    || backup
+                        .as_ref()
+                        .is_ok_and(|backup| backup.origin == replaced.origin)
+            };
+            let replaced =
+                class::reset::replaced_disks(state, child.project).filter(|(disk, replaced)| {
+                    disk.replaced_at < collection.deadline && is_of_server(replaced)
+                });
+            let reset_note = replaced.last().map(|(disk, backup)| {
+                format!(
+                    "its disk was replaced at {}; backup {} has the one before",
+                    time(disk.replaced_at.0),
+                    backup.name
+                )
+            });
+            students.push(Student {
+                name: name.clone(),
+                server: server.to_owned(),
+                backup,
+                reset_note,
+            });
+        }
     }
     students.sort_by(|left, right| left.name.cmp(&right.name));
     students
@@ -130,9 +163,9 @@ impl Job {
         let mut missing = Vec::new();
         let mut collected = Vec::new();
         for student in &students {
-            let name = &student.name;
+            let name = student.folders().join("/");
             let result = match &student.backup {
-                Ok(backup) => self.copy(name, backup, entries_max).await?,
+                Ok(backup) => self.copy(student, backup, entries_max).await?,
                 Err(cause) => Err(cause.clone()),
             };
             let note = String::from_iter(student.reset_note.iter().map(|note| format!("; {note}")));
@@ -171,7 +204,7 @@ impl Job {
     /// error ends the download.
     async fn copy(
         &mut self,
-        name: &str,
+        student: &Student,
         backup: &Backup,
         entries_max: usize,
     ) -> Result<Result<String, String>, Status> {
@@ -179,7 +212,7 @@ impl Job {
             path: self.collection.folder.clone(),
             ..Default::default()
         };
-        let folder = [self.top.as_str(), name];
+        let folder = [vec![self.top.as_str()], student.folders()].concat();
         let copying = async {
             let (reader, top) =
                 Reader::open(&self.context, backup, &request, Wanted::WhatFits).await?;
@@ -188,6 +221,10 @@ impl Job {
         match copying.await {
             Ok(copied) => Ok(Ok(self.summary(backup, &copied))),
             Err(error) if self.download.has_stalled() => Err(error),
+            // A lab's work is usually on some of its servers only.
+            Err(error) if error.code() == Code::NotFound && !student.server.is_empty() => {
+                Ok(Ok(format!("it had no {}", request.path)))
+            }
             Err(error) if error.code() == Code::NotFound => {
                 Ok(Err(format!("the server had no {}", request.path)))
             }

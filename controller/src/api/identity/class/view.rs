@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_proto::v1;
+use nube_state::Instance;
 use nube_state::billing::account;
 use nube_state::identity::child::seat::Attendee;
 use nube_state::identity::child::{self, Child};
@@ -122,26 +123,48 @@ fn handout(state: &State, handout: &Handout, seats: &[&Child]) -> v1::Handout {
     };
     for child in seats.iter().filter(|child| handout.is_for(child.project)) {
         message.recipients += 1;
-        let Some(server) = class::server(state, child.project) else {
-            add_problem(&mut message.problems, state, child, "there is no server");
-            continue;
-        };
-        let runs = server.state == InstanceState::Running
-            && !server.is_asleep()
-            && !server.is_held_asleep();
-        match handout::delivery(state, server, handout) {
-            Some(last) if last.failures == 0 => message.delivered += 1,
-            Some(last) if runs => add_problem(&mut message.problems, state, child, &last.problem),
-            None if runs => message.copying += 1,
-            _ => add_problem(
-                &mut message.problems,
-                state,
-                child,
-                "it arrives when the server next runs",
-            ),
+        let servers = class::servers(state, child.project);
+        let progress = servers
+            .iter()
+            .filter(|(_, server)| !server.is_aside())
+            .map(|(name, server)| progress(state, handout, name, server));
+        match progress.max() {
+            Some(Progress::Delivered) => message.delivered += 1,
+            Some(Progress::Copying) => message.copying += 1,
+            Some(Progress::Held(problem)) => {
+                add_problem(&mut message.problems, state, child, &problem)
+            }
+            None => add_problem(&mut message.problems, state, child, "there is no server"),
         }
     }
     message
+}
+
+/// How far a handout has come on one server. The worst of a lab's servers stands for the student.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Progress {
+    Delivered,
+    Copying,
+    Held(String),
+}
+
+fn progress(state: &State, handout: &Handout, name: &str, server: &Instance) -> Progress {
+    let runs =
+        server.state == InstanceState::Running && !server.is_asleep() && !server.is_held_asleep();
+    match handout::delivery(state, server, handout) {
+        Some(last) if last.failures == 0 => Progress::Delivered,
+        Some(last) if runs => Progress::Held(of_server(name, &last.problem)),
+        None if runs => Progress::Copying,
+        _ => Progress::Held(of_server(name, "it arrives when the server next runs")),
+    }
+}
+
+/// Puts the server's name in its lab, if it has one, in front of a problem.
+fn of_server(name: &str, problem: &str) -> String {
+    match name.is_empty() || problem.is_empty() {
+        true => problem.to_owned(),
+        false => format!("{name}: {problem}"),
+    }
 }
 
 fn collection(state: &State, collection: &Collection, seats: &[&Child]) -> v1::Collection {
@@ -153,18 +176,32 @@ fn collection(state: &State, collection: &Collection, seats: &[&Child]) -> v1::C
         ..Default::default()
     };
     for child in seats {
-        let (count, problem) = match collection.submission(state, child.project) {
-            None => continue,
-            Some(Submission::Collected(_)) => (&mut message.collected, ""),
-            Some(Submission::Waiting { problem, .. }) => {
+        // A server that is still waited for, or else one that is missing, stands for the student.
+        let submissions = collection.submissions(state, child.project).into_iter();
+        let decisive = submissions.max_by_key(|(_, submission)| match submission {
+            Submission::Collected(_) => 0,
+            Submission::Missing(_) => 1,
+            Submission::Waiting { problem, .. } => 2 + u8::from(!problem.is_empty()),
+        });
+        let Some((name, submission)) = decisive else {
+            continue;
+        };
+        let (count, problem) = match submission {
+            Submission::Collected(_) => (&mut message.collected, ""),
+            Submission::Waiting { problem, .. } => {
                 message.retrying += u32::from(!problem.is_empty());
                 (&mut message.waiting, problem.as_str())
             }
-            Some(Submission::Missing(cause)) => (&mut message.missing, cause.as_str()),
+            Submission::Missing(cause) => (&mut message.missing, cause.as_str()),
         };
         *count += 1;
         if !problem.is_empty() {
-            add_problem(&mut message.problems, state, child, problem);
+            add_problem(
+                &mut message.problems,
+                state,
+                child,
+                &of_server(name, problem),
+            );
         }
     }
     message

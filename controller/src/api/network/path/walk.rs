@@ -96,6 +96,9 @@ impl<'a> Walk<'a> {
 
     fn guest_sends(&mut self, from: &Instance, to: To<'_>) -> Step {
         self.source(from)?;
+        if !matches!(to, To::Service(_)) {
+            self.way_out(from)?;
+        }
         match to {
             To::Port(to, address) => self.guest_receives(from, to, address),
             To::Balancer(balancer) => self.balancer_receives(from, balancer),
@@ -211,11 +214,27 @@ impl<'a> Walk<'a> {
         }
     }
 
+    fn way_out(&mut self, instance: &Instance) -> Step {
+        if !instance.is_confined() {
+            return Ok(());
+        }
+        let detail = format!(
+            "the routed interface of {} leads only to its host",
+            instance.name
+        );
+        self.block(
+            "way out",
+            detail,
+            "use a segment, or a server that has a way out",
+        )
+    }
+
     fn egress(&mut self, from: &Instance, packet: Packet, other: &Other) -> Step {
         self.rules(from, Direction::Egress, packet, other)
     }
 
     fn ingress(&mut self, to: &Instance, source: &Other) -> Step {
+        self.way_out(to)?;
         self.sender = source.address.or(source.host);
         self.rules(to, Direction::Ingress, self.packet, source)
     }

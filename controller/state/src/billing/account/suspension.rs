@@ -5,8 +5,10 @@ use nube_types::ProjectId;
 
 use crate::billing::budget;
 use crate::command::Command;
+use crate::compute::lab::change::LabEdit;
 use crate::compute::launch_template;
 use crate::identity::child;
+use crate::network::segment;
 use crate::network::{nat_gateway, prefix_list};
 use crate::outcome::Refusal;
 use crate::state::State;
@@ -27,7 +29,8 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
         Command::Invite(invite) => invite.key.0.unwrap_or(project),
         Command::SetRole(change) => change.project.unwrap_or(project),
         Command::RebuildInstance(rebuild) => rebuild.project,
-        Command::ResetSeat(child, _) => *child,
+        Command::ResetSeat(child, ..) => *child,
+        Command::ChangeLab(change) => change.project,
         _ => project,
     };
     match reason(state, project).is_some() && !is_allowed(state, command) {
@@ -92,6 +95,8 @@ fn is_allowed(state: &State, command: &Command) -> bool {
 
         RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,
 
+        ChangeLab(command) => matches!(command.change, LabEdit::Stop | LabEdit::Delete),
+        ChangeSegment(_, _, change) => *change == segment::Change::Delete,
         OfferImage(offer) => !offer.offered,
         ChangeClass(command) => command.change.only_removes(),
         SetTimetable(_, plan) => plan.is_none(),

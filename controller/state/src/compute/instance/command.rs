@@ -63,6 +63,9 @@ pub struct LaunchInstances {
     pub new_volumes: Option<Vec<crate::storage::volume::bound::NewVolume>>,
     #[n(18)]
     pub sleep_policy: Option<nube_types::sleep::Policy>,
+    /// Each instance gets a further interface on each of these.
+    #[n(19)]
+    pub segments: Option<Vec<nube_types::SegmentId>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -96,6 +99,9 @@ pub struct LaunchOptions {
     /// The name of `published_port` requires a login.
     #[cbor(n(10), skip_if = "std::ops::Not::not")]
     pub publishes_with_login: bool,
+    /// The routed interface leads only to the host. It needs `segments`.
+    #[cbor(n(11), skip_if = "std::ops::Not::not")]
+    pub is_confined: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -52,6 +52,7 @@ pub(crate) fn launch_into(
         && command.expose.is_none()
         && published_port.is_none()
         && command.new_volumes.is_none()
+        && command.segments.is_none()
     {
         return create(state, command, group, has_root_volume);
     }
@@ -69,6 +70,10 @@ pub(crate) fn launch_into(
                 published_name::at_launch(state, command.project, new.id, port, requires_login)?;
             }
             crate::storage::volume::bound::at_launch(state, command, new)?;
+            if let Some(segments) = &command.segments {
+                let is_confined = command.options.unwrap_or_default().is_confined;
+                crate::network::segment::wiring::at_launch(state, new.id, segments, is_confined)?;
+            }
         }
         Ok(outcome)
     })
@@ -423,6 +428,7 @@ fn new_record(
         own_disk: None,
         ran_until_loss: false,
         stop_timeout_s: None,
+        wiring: None,
         queued_since: None,
     }
 }

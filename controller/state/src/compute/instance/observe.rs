@@ -64,12 +64,17 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             .filter(|instance| instance.node == command.node && instance.keeps_place())
             .map(|instance| caught_up(state, instance, observed));
         if let Some(mut instance) = placed.filter(|instance| observed.epoch <= instance.epoch) {
+            let was_up = instance.is_up();
             if observed.epoch == instance.epoch {
                 observe(state, &mut instance, observed);
                 found_dead.extend(observed.found_dead.then_some(instance.id));
             }
             overrun::observe(state, &mut instance, observed);
+            let has_booted = !was_up && instance.is_up();
             instance::store(state, instance);
+            if has_booted {
+                crate::compute::lab::together::wake_with(state, observed.instance);
+            }
         }
     }
     instance::start_order::queue(state, &found_dead);

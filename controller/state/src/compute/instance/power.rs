@@ -4,7 +4,7 @@
 use nube_billing::EndReason;
 use nube_types::ProjectId;
 
-use super::sleep::{self, Request};
+use super::sleep::Request;
 use crate::billing::account::suspension;
 use crate::billing::{budget, ledger, overrun};
 use crate::cluster::operation::moves;
@@ -12,6 +12,7 @@ use crate::cluster::{problem, trust, version};
 use crate::command::{ChangeInstance, PowerAction};
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::compute::lab::together;
 use crate::compute::timetable;
 use crate::identity::child::{self, Child};
 use crate::identity::project;
@@ -50,9 +51,10 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
                 ledger::check_room(state, instance.project)?;
             } else if instance.is_billed_asleep() || has_sleep_request {
                 // Starting an instance that sleeps wakes it.
-                return sleep::request(state, instance.project, instance.id, Request::Wake);
+                return together::request(state, instance.project, instance.id, Request::Wake);
             }
             start(state, instance)?;
+            together::wake_with(state, *id);
         }
         PowerAction::Stop => {
             admission::check(state, &instance, Action::Stop)?;

@@ -19,6 +19,7 @@ use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
 use crate::compute::instance;
 use crate::compute::instance::admission;
+use crate::compute::lab::together;
 use crate::{Kind, Outcome, Refusal, State};
 
 /// The most that the state of a VM's devices, such as its video memory, adds to its saved memory.
@@ -60,7 +61,8 @@ pub struct Sleep {
     /// When an entry last arrived late, so that more may follow.
     #[n(5)]
     late_at: Option<TimestampMs>,
-    /// A limit, class hours or a collection holds the instance asleep. This is the request that follows its release.
+    /// The request that follows the release, while a limit, class hours or a collection holds the
+    /// instance asleep.
     #[n(6)]
     after_hold: Option<Request>,
     /// The sum of its finished wakes during that hold. It is `None` until it has slept in the hold.
@@ -80,10 +82,18 @@ impl Sleep {
     }
 
     /// Records a request. Its number is a time, so a restored cluster's requests are new to hosts.
-    pub(super) fn ask(&mut self, request: Request, now: TimestampMs) {
+    pub(crate) fn ask(&mut self, request: Request, now: TimestampMs) {
         let last = self.pending.unwrap_or(self.last.request);
         self.request = request;
         self.pending = Some(now.0.max(last.saturating_add(1)));
+    }
+
+    /// Returns whether the instance sleeps, or will once its host has done what it has to.
+    pub(crate) fn is_asleep_or_about_to(&self) -> bool {
+        match self.pending {
+            Some(_) => self.request != Request::Wake,
+            None => self.last.is_asleep || self.last.is_brief,
+        }
     }
 
     /// Converts a time of the host's journal to the cluster's clock. All entries of one report are
@@ -148,7 +158,7 @@ impl Instance {
             .is_some_and(|at| now.since_ms(at) < LATE_MS)
     }
 
-    fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         (self.desired, self.state) == (DesiredState::Running, InstanceState::Running)
     }
 
@@ -290,6 +300,7 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
         let at_ms = sleep.cluster_time_ms(entry.at_ms, command.sent_at_ms, state.time);
         sleep.late_at = (state.time.since_ms(TimestampMs(at_ms)) > LATE_MS).then_some(state.time);
         let has_toggled = sleep.last.is_asleep != entry.is_asleep;
+        let was_resting = sleep.last.is_asleep || sleep.last.is_brief;
         let is_new_problem =
             !entry.problem.is_empty() && (has_toggled || entry.problem != sleep.last.problem);
         // The request is no longer pending once the host has dealt with it, and a lasting wake ends
@@ -328,6 +339,7 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
         if is_new_problem {
             state.notes.push(note.detail(bounded(&entry.problem)));
         }
+        together::follow_report(state, *id, was_resting);
     }
     Ok(Outcome::Done)
 }
@@ -428,6 +440,7 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
         sleep.request = Request::Wake;
         sleep.pending = None;
     }
+    sleep.last.is_idle &= is_up && before.epoch == after.epoch;
     // No journal will report the end of this sleep.
     if before.epoch != after.epoch || after.state == InstanceState::Deleted {
         sleep.last.is_brief = false;

@@ -159,6 +159,9 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
             bandwidth_limit,
             record.behavior,
             record.sleep_policy().and_then(|policy| policy.sources),
+            record.interfaces().to_vec(),
+            // The cables of an instance end with the request for its deletion.
+            record.wiring.is_some() && record.desired == crate::DesiredState::Deleted,
         );
         record.keeps_place().then_some(port)
     };

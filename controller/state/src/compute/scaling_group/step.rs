@@ -90,6 +90,7 @@ pub(super) fn launch_of(
             ..LaunchOptions::default()
         }),
         expose: None,
+        segments: None,
         sleep_policy: extras.sleep_policy,
         new_volumes: Some(extras.new_volumes).filter(|volumes| !volumes.is_empty()),
     }

@@ -27,6 +27,10 @@ pub struct Seat {
     pub image: ImageId,
     #[n(4)]
     pub instance_type: String,
+    /// The parent's lab of which the seat has a copy. The image and the type are then those of one of
+    /// its servers, and are only shown.
+    #[n(5)]
+    pub lab: Option<nube_types::LabId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

@@ -8,6 +8,7 @@ use nube_types::{ImageId, Name, ProjectId};
 use crate::cluster::event::Note;
 use crate::cluster::version;
 use crate::compute::instance_type;
+use crate::compute::lab::{self, Lab};
 use crate::table::Record;
 use crate::{Image, InstanceType, Kind, Outcome, Refusal, State, resource};
 
@@ -19,13 +20,25 @@ pub struct SetClassTemplate {
     pub class: Name,
     #[n(2)]
     pub image: ImageId,
+    /// With a lab, `image` is that of one of its servers.
+    #[n(3)]
+    pub lab: Option<nube_types::LabId>,
 }
 
-/// Returns whether the image is the template that the project has from its parent.
+/// Returns whether the image is the project's template from its parent, or part of its class's lab.
 pub(crate) fn is_of(state: &State, project: ProjectId, image: &Image) -> bool {
     let child = super::get(state, project).filter(|child| child.parent == image.spec.project);
     let seat = child.and_then(|child| child.seat.as_ref());
-    seat.is_some_and(|seat| seat.image == image.id)
+    let is_in_lab = || {
+        let definition = lab::of_seat(state, project).and_then(|lab| lab.own_definition.as_ref());
+        definition.is_some_and(|definition| {
+            definition
+                .servers
+                .iter()
+                .any(|server| server.image == image.id)
+        })
+    };
+    seat.is_some_and(|seat| seat.image == image.id || is_in_lab())
         && !image.deleted
         && version::current(state) >= version::V4
 }
@@ -42,6 +55,15 @@ pub fn check(parent: ProjectId, image: &Image) -> Result<(), Refusal> {
     Err(Refusal::invalid("image", rule))
 }
 
+/// Refuses a lab with an image that its project may not pass on.
+pub fn check_lab(state: &State, lab: &Lab) -> Result<(), Refusal> {
+    let (definition, _) = lab.definition(state)?;
+    for server in &definition.servers {
+        check(lab.project, resource::get(state, &server.image)?)?;
+    }
+    Ok(())
+}
+
 /// Changes what new and reset servers start from. The present servers stay as they are.
 pub(crate) fn set(state: &mut State, command: &SetClassTemplate) -> Result<Outcome, Refusal> {
     let image = state
@@ -50,6 +72,9 @@ pub(crate) fn set(state: &mut State, command: &SetClassTemplate) -> Result<Outco
         .filter(|image| image.is_for(state, command.parent));
     let image = image.ok_or_else(|| resource::absent::<Image>(&command.image))?;
     check(command.parent, image)?;
+    if let Some(id) = command.lab {
+        check_lab(state, resource::owned(state, command.parent, &id)?)?;
+    }
     let mut keys = Vec::new();
     for child in super::living(state, command.parent) {
         if let Some(seat) = child
@@ -57,11 +82,24 @@ pub(crate) fn set(state: &mut State, command: &SetClassTemplate) -> Result<Outco
             .as_ref()
             .filter(|seat| seat.class == command.class)
         {
-            let size: &InstanceType = state
-                .instance_types
-                .get(&seat.instance_type)
-                .ok_or_else(|| Refusal::not_found(Kind::InstanceType, &seat.instance_type))?;
-            instance_type::check(state, size, image)?;
+            match (command.lab, seat.lab) {
+                (Some(_), _) => {}
+                (None, Some(_)) => {
+                    return Err(Refusal::invalid(
+                        "image",
+                        "this class has a lab; give it another lab, or change the lab's file",
+                    ));
+                }
+                (None, None) => {
+                    let size: &InstanceType = state
+                        .instance_types
+                        .get(&seat.instance_type)
+                        .ok_or_else(|| {
+                            Refusal::not_found(Kind::InstanceType, &seat.instance_type)
+                        })?;
+                    instance_type::check(state, size, image)?;
+                }
+            }
             keys.push(child.key());
         }
     }
@@ -73,6 +111,7 @@ pub(crate) fn set(state: &mut State, command: &SetClassTemplate) -> Result<Outco
         state.children.update(&key, |child| {
             if let Some(seat) = &mut child.seat {
                 seat.image = command.image;
+                seat.lab = command.lab;
             }
         });
     }

@@ -65,33 +65,48 @@ pub enum Submission {
 }
 
 impl Collection {
-    /// Returns a project's result, or `None` if it was not in the class at the deadline.
-    pub fn submission<'a>(&self, state: &'a State, project: ProjectId) -> Option<&'a Submission> {
-        state.coursework.get(&project)?.submissions.get(&self.id)
+    /// Returns a project's result for each server, by its name in the lab. There is none if the project
+    /// was not in the class at the deadline.
+    pub fn submissions<'a>(
+        &self,
+        state: &'a State,
+        project: ProjectId,
+    ) -> Vec<(&'a str, &'a Submission)> {
+        let all = state
+            .coursework
+            .get(&project)
+            .into_iter()
+            .flat_map(|coursework| &coursework.submissions);
+        all.filter(|((id, _), _)| *id == self.id)
+            .map(|((_, server), submission)| (server.as_str(), submission))
+            .collect()
     }
 }
 
 impl Coursework {
-    /// Returns when the longest wait began, and when its next attempt is due.
-    fn waiting(&self) -> Option<(TimestampMs, TimestampMs)> {
-        let times = self
-            .submissions
-            .values()
-            .filter_map(|submission| match submission {
-                Submission::Waiting {
-                    since, retry_at, ..
-                } => Some((*since, *retry_at)),
-                _ => None,
-            });
+    /// Returns when the server's longest wait began, and when its next attempt is due.
+    fn waiting(&self, server: &str) -> Option<(TimestampMs, TimestampMs)> {
+        let times =
+            self.submissions
+                .iter()
+                .filter_map(|((_, name), submission)| match submission {
+                    Submission::Waiting {
+                        since, retry_at, ..
+                    } if name == server => Some((*since, *retry_at)),
+                    _ => None,
+                });
         times.min()
     }
 }
 
 /// Returns whether the instance must stay as it is, because its work is not collected yet.
 pub fn is_being_collected(state: &State, instance: &Instance) -> bool {
-    let coursework = state.coursework.get(&instance.project);
-    coursework.is_some_and(|coursework| coursework.waiting().is_some())
-        && super::server(state, instance.project).is_some_and(|server| server.id == instance.id)
+    state
+        .coursework
+        .get(&instance.project)
+        .is_some_and(|coursework| {
+            super::name_of(state, instance).is_some_and(|name| coursework.waiting(name).is_some())
+        })
 }
 
 /// Plans a collection. One that has the same name and has not begun is replaced.
@@ -172,14 +187,26 @@ fn begin_due(state: &mut State, mut class: Class) {
         problem: String::new(),
     };
     for project in students {
+        let servers = super::servers(state, project);
+        let mut names = Vec::from_iter(servers.iter().map(|(name, _)| (*name).to_owned()));
+        // Without a server there is still a result, which says so.
+        names.extend(servers.is_empty().then(String::new));
+        let to_hold = servers
+            .into_iter()
+            .map(|(_, server)| server)
+            .filter(|server| hold::is_possible(state, server));
+        let to_hold = Vec::from_iter(to_hold.cloned());
+
         super::update_coursework(state, project, |coursework| {
-            coursework
-                .submissions
-                .extend(due.iter().map(|id| (*id, waiting.clone())));
+            for id in &due {
+                coursework.submissions.extend(
+                    names
+                        .iter()
+                        .map(|name| ((*id, name.clone()), waiting.clone())),
+                );
+            }
         });
-        let server =
-            super::server(state, project).filter(|server| hold::is_possible(state, server));
-        if let Some(server) = server.cloned() {
+        for server in to_hold {
             crate::billing::budget::close_unproven(state, &server);
             hold::begin(state, server);
         }
@@ -187,33 +214,54 @@ fn begin_due(state: &mut State, mut class: Class) {
     }
 }
 
-pub(super) fn needs_attempt(state: &State, coursework: &Coursework) -> bool {
-    coursework
-        .waiting()
-        .is_some_and(|(_, retry_at)| retry_at <= state.time)
-        && super::running_backup(state, coursework.project).is_none()
+/// Returns the names of the servers whose backup should be started now.
+pub(super) fn due_servers(state: &State, coursework: &Coursework) -> BTreeSet<String> {
+    let is_waiting = |submission: &Submission| matches!(submission, Submission::Waiting { .. });
+    let waiting = coursework
+        .submissions
+        .iter()
+        .filter(|(_, submission)| is_waiting(submission));
+    let is_due = |name: &&String| {
+        let server = super::server_named(state, coursework.project, name);
+        coursework
+            .waiting(name)
+            .is_some_and(|(_, retry_at)| retry_at <= state.time)
+            && server.is_none_or(|server| super::running_backup(state, server).is_none())
+    };
+    waiting
+        .map(|((_, name), _)| name)
+        .filter(is_due)
+        .cloned()
+        .collect()
 }
 
-/// Starts the backup that the project's waiting submissions need, or gives them up.
+/// Starts the backups that the project's waiting submissions need, or gives them up.
 pub(super) fn attempt(state: &mut State, project: ProjectId) {
-    let coursework = state.coursework.get(&project);
-    if !coursework.is_some_and(|coursework| needs_attempt(state, coursework)) {
-        return;
+    let due = state
+        .coursework
+        .get(&project)
+        .map(|coursework| due_servers(state, coursework));
+    for name in due.unwrap_or_default() {
+        attempt_server(state, project, &name);
     }
-    let Some(server) = super::server(state, project).cloned() else {
-        return give_up(state, project, "there was no server");
+}
+
+fn attempt_server(state: &mut State, project: ProjectId, name: &str) {
+    let Some(server) = super::server_named(state, project, name).cloned() else {
+        return give_up(state, project, name, "there was no server");
     };
     if trust::is_stranded(state, &server) {
-        return give_up(state, project, "the server was lost with its host");
+        return give_up(state, project, name, "the server was lost with its host");
     }
     // A disk that has not been used since its restore cannot be backed up, and need not be.
     if let Some(backup) = server.pending_backup() {
-        return mark_collected(state, project, backup);
+        return mark_collected(state, &server, backup);
     }
     if !super::reset::has_data(state, &server) {
         return give_up(
             state,
             project,
+            name,
             "the server had no disk, or had never run with it",
         );
     }
@@ -222,26 +270,30 @@ pub(super) fn attempt(state: &mut State, project: ProjectId) {
         .get(&server.node)
         .is_some_and(|host| host.reachable)
     {
-        return retry_or_give_up(state, project, "its host does not answer");
+        return retry_or_give_up(state, project, name, "its host does not answer");
     }
-    if let Err(refusal) = super::start_backup(state, &server, Purpose::Collection) {
-        retry_or_give_up(state, project, &refusal.to_string());
+    if let Err(refusal) = super::start_backup(state, &server, Purpose::Collection(name.to_owned()))
+    {
+        retry_or_give_up(state, project, name, &refusal.to_string());
     }
 }
 
 /// Plans the next attempt, unless the time for attempts is over.
-fn retry_or_give_up(state: &mut State, project: ProjectId, problem: &str) {
-    let Some((since, _)) = state.coursework.get(&project).and_then(Coursework::waiting) else {
+fn retry_or_give_up(state: &mut State, project: ProjectId, name: &str, problem: &str) {
+    let coursework = state.coursework.get(&project);
+    let Some((since, _)) = coursework.and_then(|coursework| coursework.waiting(name)) else {
         return;
     };
-    let host = super::server(state, project).and_then(|server| state.nodes.get(&server.node));
+    let host =
+        super::server_named(state, project, name).and_then(|server| state.nodes.get(&server.node));
     let waited_ms = state.time.since_ms(since);
     let has_tried_enough = host.is_some_and(|host| {
         host.reachable && state.time.since_ms(since.max(host.reachable_since)) > RETRY_WINDOW_MS
     });
     if has_tried_enough || waited_ms > HOST_WAIT_MS {
-        return give_up(state, project, problem);
+        return give_up(state, project, name, problem);
     }
+
     // The pause grows with the wait, so that a host that is down causes few entries.
     let pause_ms = RETRY_MS.max(waited_ms / 20);
     let waiting = Submission::Waiting {
@@ -249,37 +301,39 @@ fn retry_or_give_up(state: &mut State, project: ProjectId, problem: &str) {
         retry_at: TimestampMs(state.time.0.saturating_add(pause_ms)),
         problem: bounded(problem),
     };
-    replace_waiting(state, project, &waiting);
+    replace_waiting(state, project, name, &waiting);
 }
 
-fn give_up(state: &mut State, project: ProjectId, cause: &str) {
-    replace_waiting(state, project, &Submission::Missing(bounded(cause)));
-    let name = format!(
-        "work of {}",
+fn give_up(state: &mut State, project: ProjectId, name: &str, cause: &str) {
+    replace_waiting(state, project, name, &Submission::Missing(bounded(cause)));
+    let subject = format!(
+        "work of {} {name}",
         crate::billing::account::project_name(state, project)
     );
     let parent = crate::identity::child::payer(state, project);
     problem::record_incident(
         state,
         parent,
-        name,
+        subject.trim_end().to_owned(),
         format!("it was not collected: {cause}"),
     );
 }
 
-fn replace_waiting(state: &mut State, project: ProjectId, result: &Submission) {
+fn replace_waiting(state: &mut State, project: ProjectId, name: &str, result: &Submission) {
     state.coursework.update(&project, |coursework| {
-        for submission in coursework.submissions.values_mut() {
-            if matches!(submission, Submission::Waiting { .. }) {
+        for ((_, server), submission) in &mut coursework.submissions {
+            if server == name && matches!(submission, Submission::Waiting { .. }) {
                 *submission = result.clone();
             }
         }
     });
 }
 
-/// Makes the backup the result of the project's waiting submissions.
-pub(crate) fn mark_collected(state: &mut State, project: ProjectId, backup: BackupId) {
-    replace_waiting(state, project, &Submission::Collected(backup));
+/// Makes the backup the result of the server's waiting submissions.
+pub(crate) fn mark_collected(state: &mut State, server: &Instance, backup: BackupId) {
+    if let Some(name) = super::name_of(state, server).map(str::to_owned) {
+        replace_waiting(state, server.project, &name, &Submission::Collected(backup));
+    }
 }
 
 /// Returns whether a collection or an undo needs the backup.
@@ -288,10 +342,15 @@ pub(crate) fn is_needed(state: &State, backup: &crate::Backup) -> bool {
     coursework.is_some_and(|coursework| needed_backups(coursework).contains(&backup.id))
 }
 
-pub(super) fn after_backup(state: &mut State, project: ProjectId, result: Result<BackupId, &str>) {
+pub(super) fn after_backup(
+    state: &mut State,
+    project: ProjectId,
+    name: &str,
+    result: Result<BackupId, &str>,
+) {
     match result {
-        Ok(backup) => mark_collected(state, project, backup),
-        Err(problem) => retry_or_give_up(state, project, problem),
+        Ok(backup) => replace_waiting(state, project, name, &Submission::Collected(backup)),
+        Err(problem) => retry_or_give_up(state, project, name, problem),
     }
 }
 
@@ -315,7 +374,9 @@ pub(super) fn delete(state: &mut State, mut class: Class, id: u64) {
     let seats = super::seats(state, class.parent, &class.name);
     for project in Vec::from_iter(seats.map(|child| child.project)) {
         state.coursework.update(&project, |coursework| {
-            drop(coursework.submissions.remove(&id))
+            coursework
+                .submissions
+                .retain(|(collection, _), _| *collection != id);
         });
         backup::delete_unneeded_of_class(state, project);
     }

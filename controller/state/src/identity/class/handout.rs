@@ -94,23 +94,30 @@ pub fn of_student(state: &State, project: ProjectId) -> impl Iterator<Item = &Ha
     handouts.filter(move |handout| handout.is_for(project))
 }
 
+fn key(server: &Instance, handout: u64) -> (u64, String) {
+    let name = server.member().map(|member| member.server.to_string());
+    (handout, name.unwrap_or_default())
+}
+
 /// Returns the last attempt to copy the handout to this server.
 pub fn delivery<'a>(
     state: &'a State,
     server: &Instance,
     handout: &Handout,
 ) -> Option<&'a Delivery> {
-    let delivery = state
-        .coursework
-        .get(&server.project)?
-        .deliveries
-        .get(&handout.id);
+    let coursework = state.coursework.get(&server.project)?;
+    let delivery = coursework.deliveries.get(&key(server, handout.id));
     delivery.filter(|delivery| delivery.server == server.id)
 }
 
-/// Returns the server of the project, with the handout that it should get now.
+/// Returns a server of the project, with the handout that it should get now.
 pub fn next(state: &State, project: ProjectId) -> Option<(&Instance, &Handout)> {
-    let server = super::server(state, project)?;
+    let mut servers = super::servers(state, project).into_iter();
+    servers.find_map(|(_, server)| Some((server, next_for(state, server)?)))
+}
+
+fn next_for<'a>(state: &'a State, server: &Instance) -> Option<&'a Handout> {
+    let project = server.project;
     let is_due = |handout: &&Handout| match delivery(state, server, handout) {
         None => true,
         Some(last) if last.failures == 0 => false,
@@ -135,11 +142,11 @@ pub fn next(state: &State, project: ProjectId) -> Option<(&Instance, &Handout)> 
         && !server.is_asleep()
         && !server.is_hibernated();
     let loses_its_disk = matches!(
-        super::running_backup(state, project),
+        super::running_backup(state, server),
         Some(Purpose::Reset(..))
     ) || restore::of_instance(state, server.id).is_some();
     let is_open = admission::check(state, server, Action::Connect).is_ok();
-    (is_awake && is_open && !loses_its_disk).then_some((server, handout))
+    (is_awake && is_open && !loses_its_disk).then_some(handout)
 }
 
 pub(super) fn add(state: &mut State, mut class: Class, handout: &Handout) -> Result<(), Refusal> {
@@ -190,7 +197,9 @@ pub(super) fn withdraw(state: &mut State, mut class: Class, id: u64) {
     let seats = super::seats(state, class.parent, &class.name);
     for project in Vec::from_iter(seats.map(|child| child.project)) {
         state.coursework.update(&project, |coursework| {
-            drop(coursework.deliveries.remove(&id))
+            coursework
+                .deliveries
+                .retain(|(handout, _), _| *handout != id);
         });
     }
     super::store(state, class);
@@ -222,8 +231,9 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
             .map_or(0, |_| earlier_failures.saturating_add(1)),
         problem: bounded(command.problem.as_deref().unwrap_or_default()),
     };
+    let key = key(server, command.handout);
     super::update_coursework(state, project, |coursework| {
-        coursework.deliveries.insert(command.handout, delivery);
+        coursework.deliveries.insert(key, delivery);
     });
     Ok(Outcome::Done)
 }
@@ -232,7 +242,11 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
 pub(crate) fn note_rebuild(state: &mut State, rebuild: &crate::command::RebuildInstance) {
     let seat =
         crate::identity::child::get(state, rebuild.project).and_then(|child| child.seat.as_ref());
-    if seat.is_some_and(|seat| seat.image == rebuild.image) {
+    let is_in_lab = state
+        .instances
+        .get(&rebuild.instance)
+        .is_some_and(|server| server.member().is_some());
+    if seat.is_some_and(|seat| seat.image == rebuild.image || is_in_lab) {
         state.coursework.update(&rebuild.project, |coursework| {
             coursework
                 .deliveries
@@ -244,7 +258,7 @@ pub(crate) fn note_rebuild(state: &mut State, rebuild: &crate::command::RebuildI
 /// Keeps the handouts from before a restored backup from replacing the student's work in it. An undo
 /// gets no later ones either, because those belong to the work that is undone.
 pub(crate) fn note_restore(state: &mut State, instance: &Instance, backup: &crate::Backup) {
-    if super::server(state, instance.project).is_none_or(|server| server.id != instance.id) {
+    if super::name_of(state, instance).is_none() {
         return;
     }
     let (older, newer): (Vec<_>, Vec<_>) = of_student(state, instance.project)
@@ -260,9 +274,13 @@ pub(crate) fn note_restore(state: &mut State, instance: &Instance, backup: &crat
         problem: String::new(),
     };
     super::update_coursework(state, instance.project, |coursework| {
-        coursework.deliveries = older
-            .iter()
-            .map(|(id, _)| (*id, delivered.clone()))
-            .collect();
+        coursework
+            .deliveries
+            .retain(|_, delivery| delivery.server != instance.id);
+        coursework.deliveries.extend(
+            older
+                .iter()
+                .map(|(id, _)| (key(instance, *id), delivered.clone())),
+        );
     });
 }

@@ -14,6 +14,7 @@ use crate::cluster::node::bounded;
 use crate::cluster::{clock, problem};
 use crate::command::{RebuildInstance, StartRestore};
 use crate::compute::instance::{self, rebuild};
+use crate::compute::lab;
 use crate::identity::child;
 use crate::storage::backup::{self, protection};
 use crate::storage::loss::OwnDisk;
@@ -45,18 +46,19 @@ impl ReplacedDisk {
     }
 }
 
-/// Returns the disks that resets of the project's server have replaced, oldest first.
+/// Returns the disks that resets of the project's servers have replaced, oldest first.
 pub fn replaced_disks(
     state: &State,
     project: ProjectId,
 ) -> impl Iterator<Item = (ReplacedDisk, &Backup)> {
-    let origin =
-        super::server(state, project).map(|server| protection::root_disk(state, server.id));
+    let servers = super::servers(state, project).into_iter();
+    let origins =
+        Vec::from_iter(servers.map(|(_, server)| protection::root_disk(state, server.id)));
     let coursework = state.coursework.get(&project).into_iter();
     coursework
         .flat_map(|coursework| &coursework.replaced_disks)
         .filter_map(|disk| Some((*disk, state.backups.get(&disk.backup)?)))
-        .filter(move |(_, backup)| Some(backup.origin) == origin)
+        .filter(move |(_, backup)| origins.contains(&backup.origin))
 }
 
 /// Returns the disk that the last reset has replaced.
@@ -64,10 +66,11 @@ pub fn previous_disk(state: &State, project: ProjectId) -> Option<ReplacedDisk> 
     replaced_disks(state, project).last().map(|(disk, _)| disk)
 }
 
-/// Refuses to keep one more disk than a student may have. The last place is for an undo.
+/// Refuses to keep one more disk than a student may have for each server. The last place is for an undo.
 fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> Result<(), Refusal> {
     let coursework = state.coursework.get(&project);
-    let kept = coursework.map_or(0, |coursework| coursework.replaced_disks.len());
+    let servers = super::servers(state, project).len().max(1);
+    let kept = coursework.map_or(0, |coursework| coursework.replaced_disks.len()) / servers;
     let reserved = usize::from(matches!(replacement, Replacement::Template(..)));
     if kept + reserved < REPLACED_DISKS_MAX {
         return Ok(());
@@ -75,8 +78,12 @@ fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> R
     let why = format!(
         "keeps {kept} replaced disks already, each for {REPLACED_DISK_DAYS} days; the teacher can \
          reset it with --discard, or restore one of the backups {} with `cloudctl restore`, and both lose the present disk",
-        Vec::from_iter(replaced_disks(state, project).map(|(_, backup)| backup.name.as_str()))
-            .join(", ")
+        Vec::from_iter(
+            replaced_disks(state, project)
+                .map(|(_, backup)| backup.name.as_str())
+                .take(REPLACED_DISKS_MAX)
+        )
+        .join(", ")
     );
     Err(Refusal::blocked(
         Kind::Project,
@@ -85,16 +92,17 @@ fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> R
     ))
 }
 
-/// Returns whether the project's server still has the disk that a reset is about to replace.
+/// Returns whether a server of the project still has the disk that a reset is about to replace.
 pub fn is_under_way(state: &State, project: ProjectId) -> bool {
-    let restore =
-        super::server(state, project).and_then(|server| restore::of_instance(state, server.id));
-    matches!(
-        super::running_backup(state, project),
-        Some(Purpose::Reset(..))
-    ) || restore
-        .and_then(|operation| operation.as_restore())
-        .is_some_and(|job| job.to.is_none())
+    super::servers(state, project)
+        .into_iter()
+        .any(|(_, server)| {
+            let restore = restore::of_instance(state, server.id).and_then(Operation::as_restore);
+            matches!(
+                super::running_backup(state, server),
+                Some(Purpose::Reset(..))
+            ) || restore.is_some_and(|job| job.to.is_none())
+        })
 }
 
 /// Returns whether the server's root disk may hold anything that a student has written.
@@ -106,16 +114,23 @@ pub(super) fn has_data(state: &State, server: &Instance) -> bool {
         || volume::root_of(state, server.id).is_some()
 }
 
+/// Resets one server: the one that is named, or else the first.
 pub(crate) fn start(
     state: &mut State,
     project: ProjectId,
     replacement: Replacement,
+    server: Option<InstanceId>,
 ) -> Result<Outcome, Refusal> {
     let name = account::project_name(state, project);
     if child::find(state, project)?.seat.is_none() {
         return Err(Refusal::blocked(Kind::Project, name, "belongs to no class"));
     }
-    let server = super::server(state, project).cloned();
+    let mut servers = super::servers(state, project)
+        .into_iter()
+        .map(|(_, server)| server);
+    let server = servers
+        .find(|listed| server.is_none_or(|id| id == listed.id))
+        .cloned();
     let server = server.ok_or_else(|| Refusal::blocked(Kind::Project, &name, "has no server"))?;
     state.atomically(|state| {
         super::update_coursework(state, project, |coursework| {
@@ -127,7 +142,12 @@ pub(crate) fn start(
         check_room(state, project, &replacement)?;
         // A disk that has not been used since its restore still equals that backup.
         if let Some(backup) = server.pending_backup() {
-            keep(state, project, backup);
+            keep(
+                state,
+                project,
+                backup,
+                lab::change::as_wired(state, &server),
+            );
             return replace(state, project, server.id, &replacement);
         }
         // What would refuse the replacement later refuses the request now.
@@ -158,17 +178,37 @@ fn replace(
                     image: *image,
                     user_data_sealed: Some(user_data.to_vec()),
                 };
-                rebuild::rebuild(state, &command)
+                let outcome = rebuild::rebuild(state, &command)?;
+                lab::change::rewire(state, server, None)?;
+                Ok(outcome)
             }
             Replacement::Backup(backup) => {
                 let command = StartRestore {
-                    operation: super::operation_id(state, project),
+                    operation: super::operation_id(state, server),
                     project,
                     instance: server,
                     backup: Some(*backup),
                     may_rebuild: false,
                 };
-                restore::start(state, &command)
+                let outcome = restore::start(state, &command)?;
+                let cables = state
+                    .coursework
+                    .get(&project)
+                    .and_then(|coursework| coursework.replaced_cables.get(backup));
+                if let Some(cables) = cables.cloned() {
+                    lab::change::rewire(state, server, Some(cables))?;
+                }
+                // A lab has more servers than its project may have operations.
+                if let Some(operation) = state.operations.get(&command.operation).cloned() {
+                    crate::cluster::operation::store(
+                        state,
+                        Operation {
+                            by_operator: true,
+                            ..operation
+                        },
+                    );
+                }
+                Ok(outcome)
             }
         }
     })
@@ -180,6 +220,10 @@ pub(super) fn after_backup(
     (server, replacement): (InstanceId, &Replacement),
     result: Result<BackupId, &str>,
 ) {
+    let cables = state
+        .instances
+        .get(&server)
+        .and_then(|server| lab::change::as_wired(state, server));
     let replaced = result
         .map_err(|problem| format!("its disk could not be saved: {problem}"))
         .and_then(
@@ -189,18 +233,21 @@ pub(super) fn after_backup(
             },
         );
     match replaced {
-        Ok(backup) => keep(state, project, backup),
+        Ok(backup) => keep(state, project, backup, cables),
         Err(cause) => record_failure(state, project, &cause),
     }
 }
 
-fn keep(state: &mut State, project: ProjectId, backup: BackupId) {
+fn keep(state: &mut State, project: ProjectId, backup: BackupId, cables: Option<lab::Server>) {
     let disk = ReplacedDisk {
         backup,
         replaced_at: state.time,
     };
     super::update_coursework(state, project, |coursework| {
-        coursework.replaced_disks.push(disk)
+        coursework.replaced_disks.push(disk);
+        coursework
+            .replaced_cables
+            .extend(cables.map(|cables| (backup, cables)));
     });
 }
 
@@ -248,13 +295,22 @@ pub(super) fn expire(state: &mut State, project: ProjectId) {
     let coursework = state.coursework.get(&project);
     if let Some(disk) = coursework.and_then(|coursework| expired(state, coursework)) {
         state.coursework.update(&project, |coursework| {
-            coursework.replaced_disks.retain(|kept| *kept != disk)
+            coursework.replaced_disks.retain(|kept| *kept != disk);
+            let disks = &coursework.replaced_disks;
+            coursework
+                .replaced_cables
+                .retain(|backup, _| disks.iter().any(|kept| kept.backup == *backup));
         });
         backup::delete_unneeded_of_class(state, project);
     }
 }
 
-pub(crate) fn note(state: &State, project: ProjectId, replacement: Replacement) -> Note {
+pub(crate) fn note(
+    state: &State,
+    project: ProjectId,
+    replacement: Replacement,
+    _: Option<InstanceId>,
+) -> Note {
     let action = match replacement {
         Replacement::Template(..) => "child.reset",
         Replacement::Backup(_) => "child.undo_reset",

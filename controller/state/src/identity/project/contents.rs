@@ -4,9 +4,12 @@ use nube_types::{Name, ProjectId};
 
 use crate::billing::account;
 use crate::command::Command;
+use crate::compute::lab;
+use crate::compute::lab::change::{ChangeLab, LabEdit};
 use crate::compute::{launch_template, scaling_group};
 use crate::identity::{child, ssh_key};
 use crate::network::security_group::Peer;
+use crate::network::segment;
 use crate::network::{address, exposed_port, load_balancer, nat_gateway, network, prefix_list};
 use crate::network::{route_table, security_group, subnet};
 use crate::storage::{backup, image, snapshot, volume};
@@ -58,6 +61,8 @@ pub fn holdings(state: &State, project: ProjectId) -> Vec<Holding> {
         Holding::new(address::of_project(state, project)),
         Holding::new(exposed_port::owned_by(state, owner)),
         Holding::new(crate::network::published_name::owned_by(state, owner)),
+        Holding::new(lab::of_project(state, project)),
+        Holding::new(segment::of_project(state, project)),
         Holding::new(network::of_project(state, project)),
         Holding::new(&security_group::of_project(state, project)),
         Holding::new(prefix_list::of_project(state, project)),
@@ -155,6 +160,21 @@ fn firewall_deletes(state: &State, project: ProjectId) -> Vec<Command> {
 
 fn network_deletes(state: &State, project: ProjectId) -> Vec<Command> {
     let mut commands = Vec::new();
+    for lab in lab::of_project(state, project) {
+        let delete = ChangeLab {
+            project,
+            id: lab.id,
+            change: LabEdit::Delete,
+        };
+        commands.push(Command::ChangeLab(Box::new(delete)));
+    }
+    for segment in segment::of_project(state, project) {
+        commands.push(Command::ChangeSegment(
+            project,
+            segment.id,
+            segment::Change::Delete,
+        ));
+    }
     for balancer in load_balancer::of_project(state, project) {
         commands.push(Command::DeleteLoadBalancer(project, balancer.id));
     }

@@ -6,6 +6,7 @@ use nube_types::{
     AddressId, ExposedPortId, InstanceId, LoadBalancerId, NatGatewayId, NetworkId, NodeId,
     PrefixListId, ProjectId, SecurityGroupId, SubnetId,
 };
+use nube_types::{LabId, SegmentId};
 
 use crate::Kind;
 use crate::change_log::{Item, Scope};
@@ -66,6 +67,8 @@ pub struct NetworkIndex {
     /// NAT gateways by project, network, address and edge.
     pub nat_gateways: OrdSet<((Kind, u64), NatGatewayId)>,
     pub prefix_lists: OrdSet<(ProjectId, PrefixListId)>,
+    pub segments: OrdSet<(ProjectId, SegmentId)>,
+    pub labs: OrdSet<(ProjectId, LabId)>,
     pub names: crate::network::published_name::Index,
     /// The load balancers whose public address stays on each host.
     pub balancer_edges: OrdSet<(NodeId, LoadBalancerId)>,
@@ -256,6 +259,14 @@ impl NetworkIndex {
                 .iter()
                 .map(|list| (list.project, list.id)),
         );
+        self.segments.extend(
+            state
+                .segments
+                .iter()
+                .map(|segment| (segment.project, segment.id)),
+        );
+        self.labs
+            .extend(state.labs.iter().map(|lab| (lab.project, lab.id)));
         self.rebuild_names(state);
         for port in state.exposed_ports.iter() {
             self.index_exposed(port, true);

@@ -109,6 +109,7 @@ impl Setup {
             hardware: _,
             pinned: _,
             // The new launch chooses these.
+            wiring: _,
             project: _,
             name: _,
             vcpus: _,

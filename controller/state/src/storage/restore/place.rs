@@ -158,7 +158,7 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
         if let Some(backup) = plan.root_backup() {
             handout::note_restore(state, plan.instance, backup);
             if collection::is_being_collected(state, plan.instance) {
-                collection::mark_collected(state, backup.project, backup.id);
+                collection::mark_collected(state, plan.instance, backup.id);
             }
         }
         state.notes.push(note(&plan));

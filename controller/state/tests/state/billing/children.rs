@@ -48,6 +48,7 @@ fn create(project: ProjectId, limits: Limits) -> Command {
             people: Vec::new(),
             image: IMAGE,
             instance_type: UNIT.to_owned(),
+            lab: None,
         }),
     }))
 }
@@ -134,6 +135,7 @@ fn a_template_is_visible_only_to_its_class_and_outlasts_its_use() {
             parent: PROJECT,
             class: fixture::name(class),
             image,
+            lab: None,
         })
     };
     let sees_exam = |cluster: &TestCluster, project| {

@@ -15,7 +15,7 @@ use crate::storage::restore::{HOME, MINUTE_MS, VM};
 
 fn submission(cloud: &Cloud) -> Option<&Submission> {
     let Coursework { submissions, .. } = cloud.state().coursework.get(&PROJECT)?;
-    submissions.get(&1)
+    submissions.get(&(1, String::new()))
 }
 
 fn is_waiting(cloud: &Cloud) -> bool {

@@ -13,7 +13,15 @@ use crate::storage::restore::{HOME, VM, loss};
 use nube_state::storage::backup::Origin;
 
 fn to_template() -> Command {
-    Command::ResetSeat(PROJECT, Replacement::Template(IMAGE, Vec::new().into()))
+    Command::ResetSeat(
+        PROJECT,
+        Replacement::Template(IMAGE, Vec::new().into()),
+        None,
+    )
+}
+
+fn to_backup(backup: BackupId) -> Command {
+    Command::ResetSeat(PROJECT, Replacement::Backup(backup), None)
 }
 
 fn previous_disk(cloud: &Cloud) -> Option<BackupId> {
@@ -56,10 +64,7 @@ fn undoing_keeps_the_work_since_the_reset_and_repeats_no_handout() {
     cloud.pass(1_000);
     cloud.hand_out(2);
 
-    cloud.done(Command::ResetSeat(
-        PROJECT,
-        Replacement::Backup(before_reset),
-    ));
+    cloud.done(to_backup(before_reset));
     let since_reset = cloud.finish_backup();
     cloud.finish_restore(VM, HOME);
     assert_eq!(previous_disk(&cloud), Some(since_reset));
@@ -71,7 +76,7 @@ fn no_replaced_disk_is_dropped_within_its_week() {
     let mut cloud = term();
     let backups = [(); 4].map(|()| reset(&mut cloud));
     cloud.refuses(to_template(), "keeps 4 replaced disks");
-    cloud.done(Command::ResetSeat(PROJECT, Replacement::Backup(backups[0])));
+    cloud.done(to_backup(backups[0]));
     cloud.finish_backup();
     cloud.finish_restore(VM, HOME);
     // The cluster distrusts a clock that jumps by a week.
@@ -88,7 +93,7 @@ fn undone() -> (Cloud, BackupId) {
     let term_work = reset(&mut cloud);
     cloud.done(fixture::action(VM, PowerAction::Stop, false));
     cloud.settle();
-    cloud.done(Command::ResetSeat(PROJECT, Replacement::Backup(term_work)));
+    cloud.done(to_backup(term_work));
     cloud.finish_backup();
     cloud.finish_restore(VM, HOME);
     assert_eq!(cloud.instance(VM).pending_backup(), Some(term_work));
@@ -126,7 +131,7 @@ fn a_disk_that_a_restore_needs_expires_once_its_server_has_run() {
 fn an_undo_whose_restore_fails_is_reported_as_failed() {
     let mut cloud = term();
     let term_work = reset(&mut cloud);
-    cloud.done(Command::ResetSeat(PROJECT, Replacement::Backup(term_work)));
+    cloud.done(to_backup(term_work));
     cloud.finish_backup();
     let restore = nube_state::storage::restore::of_instance(cloud.state(), VM).expect("it runs");
     cloud.done(Command::FailOperation(
@@ -142,6 +147,9 @@ fn a_server_that_has_not_run_since_an_undo_is_collected() {
     let (mut cloud, term_work) = undone();
     cloud.done(super::collect(1, 0));
     let coursework = cloud.state().coursework.get(&PROJECT).expect("a record");
-    assert_eq!(coursework.submissions[&1], Submission::Collected(term_work));
+    assert_eq!(
+        coursework.submissions[&(1, String::new())],
+        Submission::Collected(term_work)
+    );
     cloud.done(fixture::action(VM, PowerAction::Start, false));
 }

@@ -159,6 +159,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
         |((disk, protected, expires_at), public_address)| LaunchOptions {
             published_port: None,
             publishes_with_login: false,
+            is_confined: false,
             disk: disk.map(Mib),
             protected,
             expires_at,

@@ -377,6 +377,19 @@ fn with_network_and_login(fields: Fields, instance: &Instance) -> Fields {
             Value::code(&instance.mac_address),
         )
         .with(
+            Heading::new("interfaces").terminal_only(),
+            crate::lab::cables(instance),
+        )
+        .with_if(
+            instance.without_way_out,
+            "way out",
+            "none; only its host reaches its routed interface",
+        )
+        .with(
+            "lab",
+            Value::link(&instance.lab_id, "lab", &instance.lab_id),
+        )
+        .with(
             Heading::new("login user").in_console("User"),
             Value::code(&instance.user),
         )

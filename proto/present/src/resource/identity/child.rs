@@ -180,6 +180,9 @@ fn servers(child: &Child) -> Value {
     match child.instances.as_slice() {
         [] => "none".into(),
         [server] => instance::state(server),
+        several if !child.lab_name.is_empty() => {
+            crate::lab::count_states(several.iter().map(instance::state))
+        }
         several => Value::items(
             several.iter().map(|server| instance::state(server).text),
             ", ",
@@ -216,6 +219,7 @@ impl View for Child {
             .with("id", &self.project_id)
             .with("class", &self.class_name)
             .with("team", &self.team)
+            .with("lab", &self.lab_name)
             .with("people", join_people(self, |person| &person.email))
             .with("state", state(self.state()))
             .with("instances", servers(self))
@@ -274,14 +278,23 @@ pub fn earlier_end(children: &[Child], limits: &ChildLimits) -> Option<String> {
 
 /// Returns the size and the highest cost of a planned class.
 pub fn plan_totals(plan: &ClassPlan) -> Fields {
-    let servers = plural(plan.children as usize, "server");
+    let size = match plan.lab_servers {
+        0 => format!(
+            "{} of type {}",
+            plural(plan.children as usize, "server"),
+            plan.instance_type
+        ),
+        each => format!(
+            "{} of {}",
+            plural(plan.children as usize, "lab"),
+            plural(each as usize, "server")
+        ),
+    };
     let cost = cents(plan.highest_cost_nanos);
-    Fields::new("people", plan.people)
-        .with("size", format!("{servers} of type {}", plan.instance_type))
-        .with(
-            "highest cost",
-            format!("{cost} {} without VAT", plan.currency),
-        )
+    Fields::new("people", plan.people).with("size", size).with(
+        "highest cost",
+        format!("{cost} {} without VAT", plan.currency),
+    )
 }
 
 /// The totals of the children with one class name.

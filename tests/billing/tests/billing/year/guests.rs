@@ -136,6 +136,7 @@ impl Year {
             explanation: None,
         };
         let launch = LaunchInstances {
+            segments: None,
             project,
             instance_type: size.to_owned(),
             image: base_image(project),

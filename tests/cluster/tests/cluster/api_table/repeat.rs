@@ -277,6 +277,27 @@ const CALLS: &[(&str, &str)] = &[
         "AwsService/UpdateAwsSettings",
         r#"{"settings": {"owners": {"amazon": "default"}}}"#,
     ),
+    ("SegmentService/CreateSegment", r#"{"name": "wire"}"#),
+    ("SegmentService/DeleteSegment", r#"{"segment": "wire"}"#),
+    ("LabService/AllowNetworkAdmin", r#"{"allowed": true}"#),
+    (
+        "LabService/MapLabImage",
+        r#"{"name": "kathara/base", "image": "micro-container"}"#,
+    ),
+    // The file's content is `pc[0]=lan`.
+    (
+        "LabService/ApplyLab",
+        r#"{"spec": {"name": "rip", "files": [{"path": "lab.conf", "content": "cGNbMF09bGFu"}]}}"#,
+    ),
+    (
+        "SegmentService/SetCable",
+        r#"{"instance": "rip-pc", "interface": "eth0", "unplugged": true}"#,
+    ),
+    (
+        "LabService/ControlLab",
+        r#"{"lab": "rip", "action": "LAB_ACTION_STOP"}"#,
+    ),
+    ("LabService/DeleteLab", r#"{"lab": "rip"}"#),
     ("NodeService/DrainNode", r#"{"node": "node-1"}"#),
     ("NodeService/UncordonNode", r#"{"node": "node-1"}"#),
     (

@@ -12,7 +12,7 @@ use crate::changes::{await_version, column, ctl, json, refused_for};
 const LAUNCH: &str = "launch micro-container --wait running --name";
 
 #[test]
-#[ignore = "CI"]
+#[ignore = "suite compute"]
 fn a_restore_delay_is_checked_inherited_and_changed_only_while_stopped() -> Result<()> {
     // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -1,5 +1,6 @@
 //! Classes and child projects, as a teacher and students use them with `cloudctl`.
 
+mod lab;
 mod school;
 mod term;
 

@@ -227,17 +227,18 @@ async fn show(visit: Visit) -> Result<Page> {
         .button(Button::new("Exposed ports", "/exposed-ports"))
         .button(Button::new("Public addresses", "/addresses"))
         .with(instance.details().take(&FACTS));
-    Ok(frame(&visit, &instance)
+    let mut page = frame(&visit, &instance)
         .card(internet(&visit, &instance).await?)
         .card(firewall(&visit, &instance).await?)
-        .card(addresses)
-        .command(command("show", &instance))
-        .watch(&[
-            "security_group",
-            "exposed_port",
-            "published_name",
-            "address",
-        ]))
+        .card(addresses);
+    page.cards
+        .extend(crate::pages::network::segment::card_of(&visit, &instance).await?);
+    Ok(page.command(command("show", &instance)).watch(&[
+        "security_group",
+        "exposed_port",
+        "published_name",
+        "address",
+    ]))
 }
 
 async fn open_form(visit: Visit) -> Result<Form> {

@@ -45,8 +45,20 @@ pub(super) fn link_to_table(class: &str) -> Button {
     }
 }
 
-/// Returns the links into the child's oldest server, which in a class is the one from the template.
+/// Returns the links into the child's lab, or else into its oldest server, which in a class is the one
+/// from the template.
 fn access_buttons(child: &Child) -> Vec<Button> {
+    if !child.lab_name.is_empty()
+        && child
+            .instances
+            .iter()
+            .any(|server| !server.lab_id.is_empty())
+    {
+        return vec![Button::new(
+            "Lab",
+            base_of(&child.project_name) + &place_of("lab", "lab"),
+        )];
+    }
     let Some(server) = child
         .instances
         .iter()

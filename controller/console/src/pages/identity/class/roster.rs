@@ -14,6 +14,7 @@ use super::{LIST, path, students};
 use crate::action::Done;
 use crate::pages::billing::bill::cost;
 use crate::pages::choice;
+use crate::pages::compute::lab;
 use crate::pages::compute::scaling_group::setting::instance_type;
 use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form, Part, Problem, Tone, for_browser};
@@ -50,6 +51,8 @@ async fn update_form(visit: Visit) -> Result<Form> {
     let model = typical_student(&students(&visit).await?);
     for field in fields(&visit).await? {
         form = form.field(match field.name {
+            "lab" => field.initially(&model.lab_name),
+            "image" | "instance_type" if !model.lab_name.is_empty() => field,
             "image" => field
                 .choices([Choice::new(&model.image_id, "The template of this class")])
                 .initially(&model.image_id),
@@ -83,17 +86,23 @@ async fn fields(visit: &Visit) -> Result<Vec<Field>> {
         label: "Template".to_owned(),
         ..choice::image(visit, "Choose an image").await?
     };
+    let lab = lab::choice(visit).await?;
+    let template = template
+        .help("Every student can read its whole disk.")
+        .flag("--image");
     let mut fields = vec![
         Field::new(Control::Attachment, "roster_file", "Roster").help(
             "A CSV or xlsx file of up to 1 MiB, with addresses and optionally names and teams.",
         ),
         Field::new(Control::Area, "roster", "Or paste addresses").example("ada@example.edu"),
-        template
-            .required()
-            .help("Every student can read its whole disk.")
-            .flag("--image"),
+        if lab.is_some() {
+            template
+        } else {
+            template.required()
+        },
         instance_type(visit, "The template's default").await?,
     ];
+    fields.extend(lab);
     fields.extend(settings::fields(visit, Purpose::Class).await?);
     let roster_choices = [
         Field::text("email_column", "Column of addresses or user names")
@@ -152,6 +161,7 @@ async fn plan(visit: &Visit) -> Result<(ClassSpec, ClassPlan)> {
         name: class_name(visit),
         roster: roster(visit)?.into(),
         image: visit.get("image"),
+        lab: visit.get("lab"),
         instance_type: visit.get("instance_type"),
         quota: Some(settings::quota(visit)?),
         limits: Some(settings::limits(visit)?),
@@ -178,7 +188,14 @@ fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
         }
     }
     let highest = cost(plan.highest_cost_nanos, &plan.currency);
-    let servers = plural(plan.children as usize, "server");
+    let servers = plural(
+        plan.children as usize,
+        if plan.lab_servers > 0 {
+            "lab"
+        } else {
+            "server"
+        },
+    );
     let mut boxes = vec![
         Choice::new(inputs.finalize(), format!("Spend at most {highest}"))
             .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted, also those that a reset keeps.")),
@@ -208,7 +225,8 @@ fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
 /// Adds the plan and its confirmations, or else what prevents a plan.
 async fn with_plan(visit: &Visit, form: Form) -> Form {
     let is_complete = !class_name(visit).is_empty()
-        && ["image", "spending_nanos", "ends_at_ms"]
+        && (visit.is_checked("image") || visit.is_checked("lab"))
+        && ["spending_nanos", "ends_at_ms"]
             .iter()
             .all(|name| visit.is_checked(name));
     if !is_complete {

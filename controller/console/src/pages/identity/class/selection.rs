@@ -225,8 +225,9 @@ async fn form(visit: Visit, action: Action) -> Result<Form> {
         form = form.warning(loss).danger();
     }
     if action.change == Change::Control(ChildAction::ResetKeepingDisk) && visit.has(Role::Admin) {
-        let discard =
-            Field::checkbox("discard", "Keep nothing").help("The files are then lost at once.");
+        let discard = Field::checkbox("discard", "Keep nothing").help(
+            "The files are then lost at once, and so are the servers that a lab no longer has.",
+        );
         form = form.field(discard.flag("--discard").advanced());
     }
     if action.change == Change::Control(ChildAction::UndoReset) {

@@ -20,19 +20,28 @@ async fn form(visit: Visit) -> Result<Form> {
         label: "Template".to_owned(),
         ..choice::image(&visit, "Choose an image").await?
     };
-    let template = template.required().flag("--image");
+    let lab = crate::pages::compute::lab::choice(&visit).await?;
+    let template = if lab.is_some() {
+        template
+    } else {
+        template.required()
+    }
+    .flag("--image");
     let reset = Field::checkbox("reset", "Then reset the servers")
         .help("You confirm that on the next page. Otherwise they stay as they are.");
     let command = Command::new("class template").argument(&class);
-    Ok(Form::new(
+    let form = Form::new(
         format!("Change the template of {class}"),
         "Change the template",
         command,
     )
     .summary("New servers and reset ones start from it. Only this class can see it.")
     .parent(&class, path(&class, ""))
-    .field(template.help("To add one, open a server and choose Make a template."))
-    .field(reset.flag("--reset")))
+    .field(template.help("To add one, open a server and choose Make a template."));
+    Ok(lab
+        .into_iter()
+        .fold(form, Form::field)
+        .field(reset.flag("--reset")))
 }
 
 async fn submit(visit: Visit) -> Result<Done> {
@@ -41,6 +50,7 @@ async fn submit(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         class_name: class.clone(),
         image: visit.get("image"),
+        lab: visit.get("lab"),
     };
     visit.client.call("change template", request).await?;
     let next = if visit.is_checked("reset") {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use nube_proto::v1;
 use nube_state::cluster::version;
+use nube_state::compute::lab::{Definition, Lab};
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::child::seat::{Attendee, Seat};
 use nube_state::identity::child::{parent, template};
@@ -11,11 +12,16 @@ use nube_state::site::site;
 use nube_state::storage::image::OfferImage;
 use nube_state::{Command, Image, Quota, State};
 use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
+use nube_types::{LabId, Mib};
 use nube_types::{Name, ProjectId};
+use std::collections::BTreeSet;
 use tonic::Status;
 
+use crate::api::compute::lab::up;
 use crate::api::compute::launch::{self, ValidatedLaunch};
+use crate::api::identity::child::lab;
 use crate::api::identity::child::settings;
+use crate::api::resolve;
 use crate::api::warning;
 use crate::auth::Caller;
 use crate::context::Context;
@@ -30,8 +36,8 @@ pub struct Spec {
     pub class: Name,
     pub seats: Vec<Seat>,
     pub limits: Limits,
-    /// A launch from the template in the parent, which stands for those in the children.
-    pub launch: ValidatedLaunch,
+    /// A launch in the parent for each server of a seat. They stand for those in the children.
+    pub launches: Vec<ValidatedLaunch>,
     /// The command that offers the template to the children, unless they can use it already.
     pub offer: Option<Command>,
     /// Whether people get invitations. Without them, single sign-on admits people by their address.
@@ -52,15 +58,36 @@ impl Spec {
         let class = field::host_name("name", &request.name)?;
         parent::check_room(state, parent, 0).map_err(|refusal| status::from_refusal(&refusal))?;
         field::at_most("renames", request.renames.len(), RENAMES_MAX)?;
-        let as_launch = v1::LaunchInstancesRequest {
-            image: request.image,
-            instance_type: request.instance_type,
-            ..Default::default()
+        let lab = class_lab(
+            state,
+            parent,
+            &request.lab,
+            &(request.image.clone() + &request.instance_type),
+        )?;
+        let requests = match lab {
+            Some((_, definition)) => Vec::from_iter(definition.servers.iter().map(up::request)),
+            None => vec![v1::LaunchInstancesRequest {
+                image: request.image,
+                instance_type: request.instance_type,
+                ..Default::default()
+            }],
         };
-        let image = launch::image(state, parent, &as_launch)?;
-        let launch = launch::check(context, state, caller, &as_launch, image)?;
-        launch::check_image(state, &launch).map_err(|refusal| status::from_refusal(&refusal))?;
-        let limits = limits(state, request.limits.as_ref(), &launch.size.name)?;
+        let mut launches = Vec::new();
+        for request in &requests {
+            let launch = launch::check(
+                context,
+                state,
+                caller,
+                request,
+                launch::image(state, parent, request)?,
+            )?;
+            launch::check_image(state, &launch)
+                .map_err(|refusal| status::from_refusal(&refusal))?;
+            launches.push(launch);
+        }
+        let image = launch::image(state, parent, &requests[0])?;
+        let types = BTreeSet::from_iter(launches.iter().map(|launch| launch.size.name.clone()));
+        let limits = limits(state, request.limits.as_ref(), &types)?;
 
         let choices = roster::Choices {
             email_column: request.email_column,
@@ -77,14 +104,15 @@ impl Spec {
             team: String::new(),
             people: Vec::new(),
             image: image.id,
-            instance_type: launch.size.name.clone(),
+            instance_type: launches[0].size.name.clone(),
+            lab: lab.map(|(id, _)| id),
         };
         Ok(Self {
             parent,
             class,
             seats: seats(roster.rows, &empty_seat)?,
             limits,
-            launch,
+            launches,
             offer: offer(state, parent, image)?,
             invites: request.invite || site::current(state).provider.is_none(),
             quota: request.quota,
@@ -94,24 +122,37 @@ impl Spec {
 
     /// Returns the quota of a new child. By default it fits its number of instances.
     pub fn quota(&self, seat: &Seat) -> Result<Quota, Status> {
-        let size = &self.launch.size;
-        let for_instances = |instances: u64| Quota {
-            instances,
-            vcpus: instances.saturating_mul(size.vcpus.into()),
-            memory_mib: instances.saturating_mul(size.memory.0),
-            disk_mib: instances.saturating_mul(size.disk.0),
+        let sizes = || self.launches.iter().map(|launch| &launch.size);
+        let needed = lab::quota_for(sizes());
+        let instances = self
+            .quota
+            .and_then(|quota| quota.instances)
+            .unwrap_or(needed.instances);
+        // Each instance beyond a seat's own gets the room of its largest server.
+        let largest = lab::quota_for(sizes().max_by_key(|size| size.memory));
+        let further = instances.saturating_sub(needed.instances);
+        let for_further = Quota {
+            instances: further,
+            vcpus: further.saturating_mul(largest.vcpus),
+            memory_mib: further.saturating_mul(largest.memory_mib),
+            disk_mib: further.saturating_mul(largest.disk_mib),
             ..Quota::NONE
         };
         let fitting = Quota {
             ssh_keys: settings::SSH_KEYS_PER_PERSON * seat.people.len() as u64,
-            ..for_instances(self.quota.and_then(|quota| quota.instances).unwrap_or(1))
+            ..needed.plus(&for_further)
         };
         let quota = settings::quota(self.quota, fitting);
-        let shortfall = for_instances(1).minus(&quota);
-        if shortfall != Quota::NONE {
+        if needed.minus(&quota) != Quota::NONE {
+            let servers = match &self.launches[..] {
+                [only] => format!("one {}", only.size.name),
+                all => format!("the lab's {} servers", all.len()),
+            };
             let rule = format!(
-                "too small for one {} with {} vCPU, {} of memory and {} of disk; raise it or leave it out",
-                size.name, size.vcpus, size.memory, size.disk
+                "too small for {servers} with {} vCPU, {} of memory and {} of disk; raise it or leave it out",
+                needed.vcpus,
+                Mib(needed.memory_mib),
+                Mib(needed.disk_mib)
             );
             return Err(status::invalid("quota", rule));
         }
@@ -119,14 +160,37 @@ impl Spec {
     }
 }
 
+/// Finds the lab that a request names, if it names one. `in_its_place` is what a lab excludes.
+pub fn class_lab<'a>(
+    state: &'a State,
+    parent: ProjectId,
+    reference: &str,
+    in_its_place: &str,
+) -> Result<Option<(LabId, &'a Definition)>, Status> {
+    if reference.is_empty() {
+        return Ok(None);
+    }
+    if !in_its_place.is_empty() {
+        return Err(status::invalid(
+            "lab",
+            "the lab's file names its images and types; leave those out",
+        ));
+    }
+    let lab: &Lab = resolve::owned(state, parent, reference)?;
+    let checked = template::check_lab(state, lab).and_then(|()| lab.definition(state));
+    let (definition, _) = checked.map_err(|refusal| status::from_refusal(&refusal))?;
+    up::check_permission(state, parent, definition)?;
+    Ok(Some((lab.id, definition)))
+}
+
 /// Validates the limits of a class, which must include a spending limit and an end.
 fn limits(
     state: &State,
     requested: Option<&v1::ChildLimits>,
-    instance_type: &String,
+    types: &BTreeSet<String>,
 ) -> Result<Limits, Status> {
     let defaults = Limits {
-        instance_types: vec![instance_type.clone()],
+        instance_types: types.iter().cloned().collect(),
         ..Limits::default()
     };
     let limits = settings::limits(state, requested, defaults)?;
@@ -145,7 +209,10 @@ fn limits(
             "required: when the class ends",
         ));
     }
-    if !limits.instance_types.is_empty() && !limits.instance_types.contains(instance_type) {
+    let missing = types
+        .iter()
+        .find(|name| !limits.instance_types.contains(name));
+    if let Some(instance_type) = missing.filter(|_| !limits.instance_types.is_empty()) {
         let rule = format!("the class's own type {instance_type} is missing; add it");
         return Err(status::invalid("instance_types", rule));
     }

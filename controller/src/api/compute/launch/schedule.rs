@@ -1,0 +1,141 @@
+//! Chooses the hosts of a launch.
+
+use nube_scheduler::Decision;
+use nube_state::network::{network, uplink};
+use nube_state::{Explanation, HostFailurePolicy, Node, State};
+use nube_types::NodeId;
+use nube_types::ability::Ability;
+use tonic::Status;
+
+use super::{ValidatedLaunch, devices};
+use crate::context::Context;
+use crate::placement;
+use crate::placement::fleet::{Hosts, Kept};
+use crate::wire::status;
+
+/// The result of scheduling the instances in order, each taking the earlier ones into account.
+pub struct Placed {
+    /// The host and explanation of each instance that was placed.
+    pub chosen: Vec<(NodeId, Explanation)>,
+    pub refusal: Option<Status>,
+}
+
+/// Above this number of hosts times instances, only the chosen hosts are explained, so that
+/// explanations do not slow down a large launch.
+const CHECKED_MAX: usize = 20_000;
+
+/// Chooses hosts on a view. Capacity is reserved only by `apply`.
+pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
+    place_among(context, state, validated, &mut context.hosts.at(state))
+}
+
+/// Like [`place`] for a previewed state, which must stay out of the shared index. It takes the host
+/// `near` if that has room.
+pub fn place_near(
+    context: &Context,
+    staged: &State,
+    validated: &mut ValidatedLaunch,
+    near: Option<NodeId>,
+) -> Placed {
+    validated.node = near;
+    let hosts = Hosts::default();
+    let placed = place_among(context, staged, validated, &mut hosts.at(staged));
+    match placed.refusal.is_some() && validated.node.take().is_some() {
+        true => place_among(context, staged, validated, &mut hosts.at(staged)),
+        false => placed,
+    }
+}
+
+/// Refuses launches that do not fit on the hosts together.
+pub fn check_room_for_all(
+    context: &Context,
+    state: &State,
+    launches: &[ValidatedLaunch],
+) -> Result<(), Status> {
+    let hosts = Hosts::default();
+    let mut hosts = hosts.at(state);
+    for launch in launches {
+        let placed = place_among(context, state, launch, &mut hosts);
+        placed.refusal.map_or(Ok(()), Err)?;
+        for (node, _) in placed.chosen {
+            hosts.fleet.reserve(node, &launch.placement);
+        }
+    }
+    Ok(())
+}
+
+fn place_among(
+    context: &Context,
+    state: &State,
+    validated: &ValidatedLaunch,
+    hosts: &mut Kept,
+) -> Placed {
+    let avoid = context.agents.to_avoid(&validated.placement);
+    let network = validated
+        .port
+        .network
+        .or(network::default_of(state, validated.project).map(|network| network.id));
+    let is_unsuitable = |node: &Node| {
+        network.is_some_and(|id| {
+            uplink::why_unsuitable(state, node, id, &validated.size.name).is_some()
+        })
+    };
+    // Skip hosts that do not suit the network. If none does, keep all, so `apply` names the cause.
+    let skips_unsuitable =
+        hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
+    let needs_long_lease = validated.on_host_failure == HostFailurePolicy::Restore;
+    let is_allowed = |node: &Node| {
+        !(skips_unsuitable && is_unsuitable(node))
+            && validated.node.is_none_or(|id| id == node.facts.id)
+            && validated.volumes.allow(node)
+            && (!needs_long_lease || node.can(Ability::Restores))
+    };
+    let is_limited = skips_unsuitable
+        || needs_long_lease
+        || validated.node.is_some()
+        || !validated.volumes.is_empty();
+    let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
+    let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
+    let request = &validated.placement;
+
+    let host_checks = fleet.hosts().len().saturating_mul(validated.names.len());
+    let mut refusal = None;
+    let on_no_capacity = |fleet: &nube_scheduler::Fleet, placed| {
+        let decision = fleet.explain(request);
+        let hosts = fleet.hosts().len();
+        let lack = devices::missing_devices_error(fleet, request.driver);
+        refusal = lack.or_else(|| Some(no_capacity_error(&decision, hosts, validated, placed)));
+    };
+    fleet.start_group();
+    let wanted = (request, validated.names.len());
+    let explains_all = host_checks <= CHECKED_MAX;
+    let chosen = placement::choose_many(state, fleet, wanted, &avoid, explains_all, on_no_capacity);
+    Placed { chosen, refusal }
+}
+
+/// Builds the error for a lack of capacity, after `placed` instances have found a host.
+fn no_capacity_error(
+    decision: &Decision,
+    hosts: usize,
+    validated: &ValidatedLaunch,
+    placed: usize,
+) -> Status {
+    let mut text = format!("no host can take a {}", validated.size.name);
+    if placed > 0 {
+        text = format!(
+            "only {placed} of {} fit; {text} more",
+            validated.names.len()
+        );
+    }
+    if !validated.volumes.is_empty() {
+        text += " with these volumes";
+    }
+    if hosts == 0 && validated.volumes.is_empty() {
+        return status::no_capacity(format!("{text}: there are no hosts yet"));
+    }
+    if !validated.sees_hosts {
+        let advice = "try another size, zone or accelerator, or fewer at once";
+        return status::no_capacity(format!("{text}; {advice}"));
+    }
+    status::no_capacity(format!("{text}:\n{}", decision.summary()))
+}

@@ -1,0 +1,104 @@
+//! A class that gives each student a copy of a lab.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use serde_json::Value;
+
+use super::school::{self, User};
+use super::{ANN, BO, EXHAUSTED, FAILED, NOT_FOUND, SHOW, write_roster};
+use crate::changes::{await_version, column, number, text};
+use crate::compute::lab::{PAIR, up_command};
+
+const CREATE: &str = "class create os --roster roster.csv --lab pair --limit 5 --ends 30d";
+const THIRD_SERVER: &str = "[servers.web]\ntype = 'n1.medium'\ninterfaces = ['wan']\n";
+
+/// Checks that the student has these servers, and a quota that they fill exactly.
+fn assert_lab_fills_quota(student: &User, servers: &[&str]) -> Result<()> {
+    let lab = student.json("lab show lab")?;
+    assert_eq!(lab["of_class"], true);
+    assert_eq!(column(&lab["servers"], "name"), servers);
+
+    let quota = student.json("project show")?["quota"].take();
+    assert_eq!(number(&quota["instances"])?, servers.len() as i64);
+    for resource in ["vcpus", "memory_mib", "disk_mib"] {
+        let sizes = (0..servers.len()).map(|at| number(&lab["servers"][at]["instance"][resource]));
+        let used = sizes.sum::<Result<i64>>()?;
+        assert_eq!(number(&quota[resource])?, used, "{resource}");
+    }
+    Ok(())
+}
+
+fn router(student: &User) -> Result<Value> {
+    student.json("show lab-router")
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn each_student_gets_a_copy_of_the_lab_and_its_new_server_at_a_reset() -> Result<()> {
+    let cloud = school::up()?;
+    await_version(&cloud, 4)?;
+    let teacher = User::teacher(&cloud)?;
+    let store =
+        |file: &str| teacher.ok(&(up_command(&cloud, "pair", file)? + " --without-servers"));
+    store(PAIR)?;
+    write_roster(&cloud, &format!("{ANN}\n{BO}\n"))?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "2 running", 2)?;
+    assert!(teacher.ok(CREATE)?.contains("already matches"));
+    assert!(column(&teacher.json("list")?["instances"], "id").is_empty());
+    teacher.refused("lab delete pair --yes", FAILED, "class `os`")?;
+
+    let students = [User::student(&cloud, "ann")?, User::student(&cloud, "bo")?];
+    let mut segments = BTreeSet::new();
+    for student in &students {
+        assert_lab_fills_quota(student, &["pc", "router"])?;
+        let router = router(student)?;
+        let own = column(&router["interfaces"], "segment_id");
+        segments.extend(own.into_iter().map(str::to_owned));
+    }
+    assert_eq!(segments.len(), 4, "{segments:?}");
+    let [ann, bo] = &students;
+    let show_bos = format!("lab show {}", text(&router(bo)?["lab_id"])?);
+    bo.ok(&show_bos)?;
+    ann.run(&show_bos)?.refused(NOT_FOUND)?;
+
+    store(&format!("{PAIR}{THIRD_SERVER}"))?;
+    // Only the teacher's reset can raise a quota.
+    ann.refused("lab reset lab --yes --no-wait", EXHAUSTED, "quota")?;
+    let before = router(ann)?;
+    // A simulated host makes no backups.
+    teacher.ok("class reset os --discard --yes")?;
+    teacher.await_output(SHOW, "3 running", 2)?;
+    for student in &students {
+        assert_lab_fills_quota(student, &["pc", "router", "web"])?;
+    }
+    let after = router(ann)?;
+    assert_eq!(after["id"], before["id"]);
+    assert_ne!(after["placement_epoch"], before["placement_epoch"]);
+    ann.ok("lab reset lab --yes --no-wait")?;
+    cloud.verify_bill()
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_student_who_swaps_a_server_gains_no_quota_and_holds_nobody_up() -> Result<()> {
+    let cloud = school::up()?;
+    await_version(&cloud, 4)?;
+    let teacher = User::teacher(&cloud)?;
+    teacher.ok(&(up_command(&cloud, "pair", PAIR)? + " --without-servers"))?;
+    write_roster(&cloud, ANN)?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "2 running", 1)?;
+    let ann = User::student(&cloud, "ann")?;
+    let quota = ann.json("project show")?["quota"].take();
+    ann.refused("launch micro --name own", EXHAUSTED, "quota")?;
+    ann.ok("delete lab-pc --wait")?;
+    ann.ok("launch micro --name own --wait running")?;
+
+    write_roster(&cloud, &format!("{ANN}\n{BO}\n"))?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(&format!("{SHOW} {BO}"), "2 running", 1)?;
+    assert_eq!(ann.json("project show")?["quota"], quota);
+    Ok(())
+}
