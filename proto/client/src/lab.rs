@@ -14,25 +14,47 @@ use crate::{Client, instance};
 const START_ENDED: &str = "nube: start script ended with status ";
 const LOG_BYTES: u64 = 64 << 10;
 
-/// Returns the last exit status of a start script in a server's console log.
-pub fn start_status_in(log: &[u8]) -> Option<u32> {
-    let log = String::from_utf8_lossy(log);
-    let (_, rest) = log.rsplit_once(START_ENDED)?;
-    rest.split_once('\n')?.0.trim().parse().ok()
+/// One run of a server's start script that has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StartResult {
+    pub status: u32,
+    /// A random text that differs for each run.
+    run: String,
 }
 
-/// Returns the exit status of a server's start script, or `None` if it does not end in time.
-pub async fn start_status(
-    client: &Client,
-    server: &Instance,
-    limit: Duration,
-) -> Result<Option<u32>> {
-    let mut waiter = Waiter::new(limit);
-    loop {
-        let log = instance::serial_log(client, &server.id, LOG_BYTES).await?;
-        let status = start_status_in(&log);
-        if status.is_some() || !waiter.again().await {
-            return Ok(status);
+impl StartResult {
+    /// Finds the last one in a server's console log.
+    pub fn in_log(log: &[u8]) -> Option<Self> {
+        let log = String::from_utf8_lossy(log);
+        let (line, _) = log.rsplit_once(START_ENDED)?.1.split_once('\n')?;
+        let (status, run) = line.split_once(' ')?;
+        Some(Self {
+            status: status.parse().ok()?,
+            run: run.to_owned(),
+        })
+    }
+
+    pub async fn last(client: &Client, server: &Instance) -> Result<Option<Self>> {
+        Ok(Self::in_log(
+            &instance::serial_log(client, &server.id, LOG_BYTES).await?,
+        ))
+    }
+
+    /// Waits for another one than `earlier`. Returns `None` if none comes in time.
+    pub async fn next(
+        client: &Client,
+        server: &Instance,
+        earlier: Option<&Self>,
+        limit: Duration,
+    ) -> Result<Option<Self>> {
+        let mut waiter = Waiter::new(limit);
+        loop {
+            let result = Self::last(client, server)
+                .await?
+                .filter(|last| Some(last) != earlier);
+            if result.is_some() || !waiter.again().await {
+                return Ok(result);
+            }
         }
     }
 }

@@ -3,9 +3,11 @@
 pub mod args;
 mod source;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nube_client::error::Result;
+use nube_client::lab::StartResult;
 use nube_client::{Client, wait};
 use nube_present::lab::{plan_totals, settings};
 use nube_proto::v1::{
@@ -15,6 +17,7 @@ use nube_proto::v1::{
 };
 
 use self::args::{Lab as Verb, Named, Up, Wait};
+use crate::args::Confirm;
 use crate::commands::App;
 use crate::confirm;
 use crate::output::progress::{Progress, warn};
@@ -35,17 +38,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output.list(&response, &response.labs)
         }
         Verb::Show(Named { lab }) => app.output.details(&get(&client, &lab).await?),
-        Verb::Reset { lab, wait, confirm } => {
-            let name = get(&client, &lab.lab).await?.name;
-            confirm::ask(
-                confirm,
-                &format!("the disks of all servers of lab {name}"),
-                &name,
-            )?;
-            let lab = control(&client, lab, LabAction::Reset).await?;
-            app.output
-                .details(&until_started(&client, &lab, |_| true, &wait).await?)
-        }
+        Verb::Reset { lab, wait, confirm } => reset(app, &client, lab, &wait, confirm).await,
         Verb::Sleep(lab) => change(app, &client, lab, LabAction::Sleep).await,
         Verb::Wake(lab) => change(app, &client, lab, LabAction::Wake).await,
         Verb::Stop(lab) => change(app, &client, lab, LabAction::Stop).await,
@@ -162,12 +155,12 @@ async fn up(app: &App, client: &Client, args: Up) -> Result<()> {
         .slow(ATTEMPT_MAX)
         .call("bring lab up", request)
         .await?;
-    let is_new = |name: &str| {
-        plan.servers
-            .iter()
-            .any(|server| server.name == name && server.is_new)
-    };
-    let lab = until_started(client, &lab, is_new, &args.wait).await?;
+    let new = plan
+        .servers
+        .iter()
+        .filter(|server| server.is_new)
+        .map(|server| (server.name.as_str(), None));
+    let lab = until_started(client, &lab, &new.collect(), &args.wait).await?;
     let summary = nube_present::view::View::summary(&lab).text;
     app.output.line(
         &lab,
@@ -178,11 +171,41 @@ async fn up(app: &App, client: &Client, args: Up) -> Result<()> {
     )
 }
 
-/// Waits for the servers that have a new disk, and for their start scripts. Returns the lab as it is then.
+async fn reset(
+    app: &App,
+    client: &Client,
+    named: Named,
+    wait: &Wait,
+    confirm: Confirm,
+) -> Result<()> {
+    let before = get(client, &named.lab).await?;
+    confirm::ask(
+        confirm,
+        &format!("the disks of all servers of lab {}", before.name),
+        &before.name,
+    )?;
+    let mut earlier = BTreeMap::new();
+    for (name, instance) in instances(&before).filter(|_| !wait.no_wait) {
+        // A log that cannot be read must not prevent the reset, which may be the repair.
+        earlier.insert(
+            name,
+            StartResult::last(client, instance)
+                .await
+                .unwrap_or_default(),
+        );
+    }
+    let lab = control(client, named, LabAction::Reset).await?;
+    let starting = instances(&lab).map(|(name, _)| (name, earlier.remove(name).flatten()));
+    app.output
+        .details(&until_started(client, &lab, &starting.collect(), wait).await?)
+}
+
+/// Waits for the named servers and their start scripts, and returns the lab as it is then. Each name has
+/// the last result from the server's earlier disk.
 async fn until_started(
     client: &Client,
     lab: &Lab,
-    is_new: impl Fn(&str) -> bool,
+    starting: &BTreeMap<&str, Option<StartResult>>,
     limits: &Wait,
 ) -> Result<Lab> {
     if limits.no_wait {
@@ -196,7 +219,14 @@ async fn until_started(
         wait::limited(limits.wait_timeout, instance.name.clone(), running).await?;
         track.doing("running its start script");
         let status = match instance.has_user_data {
-            true => nube_client::lab::start_status(client, instance, limits.wait_timeout).await?,
+            true => StartResult::next(
+                client,
+                instance,
+                starting[name].as_ref(),
+                limits.wait_timeout,
+            )
+            .await?
+            .map(|result| result.status),
             false => Some(0),
         };
         let log = format!(
@@ -215,7 +245,8 @@ async fn until_started(
         Ok::<_, nube_client::error::Error>(())
     };
     let wanted = instances(lab).filter(|(name, instance)| {
-        is_new(name) && instance.desired_state() == nube_proto::v1::DesiredState::Running
+        starting.contains_key(name)
+            && instance.desired_state() == nube_proto::v1::DesiredState::Running
     });
     futures::future::try_join_all(wanted.map(start)).await?;
     get(client, &lab.id).await

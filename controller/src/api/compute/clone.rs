@@ -159,7 +159,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         public_ipv6,
         behavior,
         sleep,
-        // Kept by `placement` and `request`, as far as their rules allow.
+        // Kept by `placement` and `request` as far as their rules allow, or with the disk or the type.
         wiring: _,
         on_host_failure: _,
         failover: _,
@@ -168,7 +168,6 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         project: _,
         ssh_keys: _,
         user_data_sealed: _,
-        // Kept with the copy of the disk, or with the type.
         image: _,
         pinned: _,
         media: _,

@@ -102,7 +102,9 @@ async fn note_failed_start(context: &Context, project: ProjectId, instance: &mut
     let log = super::user_data::log(context, project, &instance.id)
         .await
         .unwrap_or_default();
-    if let Some(status @ 1..) = nube_client::lab::start_status_in(&log) {
+    if let Some(status @ 1..) =
+        nube_client::lab::StartResult::in_log(&log).map(|result| result.status)
+    {
         instance.set_user_data_state(v1::UserDataState::Failed);
         instance.user_data_detail = format!(
             "its start script ended with status {status}; its output is in /var/log/startup.log"

@@ -65,6 +65,7 @@ start "$1" </dev/null >/var/log/startup.log 2>&1
 status=$?
 {
 	[ "$status" = 0 ] || tail -n 5 /var/log/startup.log
-	echo "nube: start script ended with status $status"
+	# The log outlives a reset, so its reader must tell this line from an earlier one.
+	echo "nube: start script ended with status $status in run $(cut -c 1-8 /proc/sys/kernel/random/uuid)"
 } >/dev/console
 exit "$status"
