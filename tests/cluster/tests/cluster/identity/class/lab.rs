@@ -64,8 +64,9 @@ fn each_student_gets_a_copy_of_the_lab_and_its_new_server_at_a_reset() -> Result
     ann.run(&show_bos)?.refused(NOT_FOUND)?;
 
     store(&format!("{PAIR}{THIRD_SERVER}"))?;
-    // Only the teacher's reset can raise a quota.
-    ann.refused("lab reset lab --yes --no-wait", EXHAUSTED, "quota")?;
+    // The teacher's larger lab grants its quota to a student's own reset too.
+    ann.ok("lab reset lab --yes --no-wait")?;
+    teacher.await_output(SHOW, "3 running", 1)?;
     let before = router(ann)?;
     // A simulated host makes no backups.
     teacher.ok("class reset os --discard --yes")?;
