@@ -119,7 +119,7 @@ fn request(
         name: message.name.clone(),
         count: message.count,
         instance_type: match message.instance_type.as_str() {
-            "" => kept.instance_type,
+            "" => source.instance_type.clone(),
             named => named.to_owned(),
         },
         ssh_keys: keys.map(ToString::to_string).collect(),
@@ -151,7 +151,6 @@ fn with_labels(
 /// What a clone takes over as it is. Each field is named, so that a new one needs a decision here.
 fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
     let Instance {
-        instance_type,
         network,
         labels,
         security_groups,
@@ -161,6 +160,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         sleep,
         // Kept by `placement` and `request` as far as their rules allow, or with the disk or the type.
         wiring: _,
+        instance_type: _,
         on_host_failure: _,
         failover: _,
         start_priority: _,
@@ -213,7 +213,6 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         revision: _,
     } = source;
     v1::LaunchInstancesRequest {
-        instance_type: instance_type.clone(),
         network: network.to_string(),
         security_groups: security_groups.iter().map(ToString::to_string).collect(),
         hardware: hardware.map(Into::into),

@@ -152,8 +152,9 @@ fn fill_lifetime(state: &State, instance: &state::Instance, message: &mut v1::In
         .get(&instance.id)
         .map(|record| crate::wire::timetable::message(&record.timetable));
     if instance.is_held_asleep() {
-        message.reason = "it sleeps until its project's spending limit is raised".to_owned();
-        message.set_reason_code(v1::ReasonCode::SpendingLimit);
+        let (reason, code) = why_held(state, instance);
+        message.reason = reason.to_owned();
+        message.set_reason_code(code);
     }
     if instance.queued_since.is_some() {
         message.reason = "it waits for the instances with a higher start priority".to_owned();
@@ -177,6 +178,25 @@ fn sleep(sleep: &Sleep) -> v1::InstanceSleep {
         problem: sleep.last.problem.clone(),
         without_guest_agent: sleep.last.lacks_guest_agent,
         awake_because: String::new(),
+    }
+}
+
+fn why_held(state: &State, instance: &state::Instance) -> (&'static str, v1::ReasonCode) {
+    if state::compute::timetable::is_closed(state, instance.project) {
+        (
+            "it sleeps until the next lesson of its class",
+            v1::ReasonCode::OutsideHours,
+        )
+    } else if state::identity::class::collection::is_being_collected(state, instance) {
+        (
+            "it sleeps while its class collects its work",
+            v1::ReasonCode::Unspecified,
+        )
+    } else {
+        (
+            "it sleeps until its project's spending limit is raised",
+            v1::ReasonCode::SpendingLimit,
+        )
     }
 }
 

@@ -61,19 +61,15 @@ pub fn difference(server: Option<&Server>, member: Option<&Instance>) -> String 
         .next_type
         .as_ref()
         .map_or(&member.instance_type, |size| &size.name);
-    if *next_type != server.instance_type {
-        return format!(
-            "the lab has the type {} for it; resize the instance {}, or delete it and bring the lab up again",
-            server.instance_type, member.name
-        );
-    }
-    match member
-        .member()
-        .is_some_and(|place| place.digest == server.digest)
-    {
-        true => String::new(),
-        false => "the lab's file has changed for it; a reset of the lab applies that".to_owned(),
-    }
+    let is_current = *next_type == server.instance_type
+        && member
+            .member()
+            .is_some_and(|place| place.digest == server.digest);
+    match (member.is_aside(), is_current) {
+(true, _) => "it belongs to another version of the lab, so it starts only by itself; a reset of the lab brings it back".to_owned(),
+(false, true) => String::new(),
+(false, false) => "it differs from the lab's file; a reset of the lab applies the file".to_owned(),
+}
 }
 
 pub fn segment(state: &State, segment: &Segment) -> v1::Segment {

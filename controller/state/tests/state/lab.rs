@@ -171,6 +171,10 @@ fn a_changed_definition_and_its_fixed_mac_reach_a_member_with_its_reset() {
     cloud.done(up(reset(None, &[ROUTER])));
     assert_eq!(cloud.plugged(ROUTER), ["lab.lan", "lab.dmz"]);
     assert_eq!(cloud.macs(ROUTER), [macs[0], FIXED]);
+    assert_ne!(
+        macs[0][0], 0x02,
+        "people count their fixed MACs from 02:00:00:00:00:01"
+    );
     assert!(segment::by_name(cloud.state(), PROJECT, "lab.wan").is_none());
 }
 

@@ -7,7 +7,7 @@ use nube_state::compute::instance::resize;
 use nube_state::compute::lab::change::{ChangeLab, LabEdit, Up};
 use nube_state::compute::lab::{self, Definition, Lab, Server, settings};
 use nube_state::identity::project;
-use nube_state::{Command, Image, InstanceType, Kind, State, apply};
+use nube_state::{Command, DesiredState, Image, InstanceType, Kind, State, apply};
 use nube_types::{LabId, Name, NetworkId, ProjectId};
 use tonic::Status;
 
@@ -72,11 +72,13 @@ pub fn command(
     }
 
     let missing = lab::missing(&defined, id, definition);
-    check_quota(&defined, project, &missing)?;
-    let mut staged = defined.clone();
+    // A reset to a smaller type makes room for the launches.
+    let mut staged = preview(state, up.clone())?;
+    check_quota(&staged, project, &missing)?;
     for server in missing {
         let mut request = request(server);
         request.name = lab.instance_name(&server.name);
+        check_is_gone(state, project, &request.name)?;
         request.network = lab.network.to_string();
         request.user_data = user_data(context, owner, server)?.into();
         let launch = (
@@ -93,6 +95,16 @@ pub fn command(
         up.launches.push(launch);
     }
     Ok(as_command(up))
+}
+
+fn check_is_gone(state: &State, project: ProjectId, name: &str) -> Result<(), Status> {
+    if resolve::instance(state, project, name).is_ok_and(|old| old.desired == DesiredState::Deleted)
+    {
+        let text =
+            format!("the earlier `{name}` is still being deleted; try again when it is gone");
+        return Err(status::precondition("BEING_DELETED", text));
+    }
+    Ok(())
 }
 
 /// Returns the part of a server's launch that decides its size and price.

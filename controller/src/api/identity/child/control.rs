@@ -148,7 +148,13 @@ fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Vec<Co
         return Ok(commands);
     }
     if since_ms == 0 {
-        let text = "no earlier disk of this server is kept".to_owned();
+        let text = match class::reset::previous_disk(state, project) {
+            Some(_) => {
+                "the last reset has kept no disk; name a time with `--since` to return to an earlier one"
+            }
+            None => "no earlier disk of this server is kept",
+        };
+        let text = text.to_owned();
         return Err(status::precondition("NOTHING_TO_UNDO", text));
     }
     crate::api::warning::add(format!(
@@ -225,7 +231,7 @@ fn reset_lab(
     child: ProjectId,
     keeps_disks: bool,
 ) -> Result<Vec<Command>, Status> {
-    let mut commands = Vec::new();
+    let mut commands = Vec::from_iter(lab::fitting(state, child)?);
     if keeps_disks {
         commands.extend(lab::resets_keeping_disks(context, state, child)?);
     } else {

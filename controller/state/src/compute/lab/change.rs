@@ -10,7 +10,7 @@ use crate::command::{
     ChangeInstance, CreateNetwork, LaunchInstances, PowerAction, RebuildInstance,
 };
 use crate::compute::instance::sleep::Request;
-use crate::compute::instance::{launch, power, rebuild};
+use crate::compute::instance::{launch, power, rebuild, resize};
 use crate::identity::{child, project};
 use crate::network::segment::wiring::{self, Interface, Wiring};
 use crate::network::{network, segment};
@@ -117,6 +117,7 @@ fn bring_up(state: &mut State, project: ProjectId, id: LabId, up: &Up) -> Result
 
     for reset in &up.resets {
         let server = member_of(state, id, reset.instance)?.server.clone();
+        retype(state, reset.instance)?;
         rebuild::rebuild(state, reset)?;
         wire(state, &lab, &server, reset.instance)?;
     }
@@ -210,6 +211,33 @@ fn member_of(state: &State, lab: LabId, id: InstanceId) -> Result<&Member, Refus
         .ok_or_else(|| resource::absent::<Instance>(&id))
 }
 
+/// Gives a member its server's type, which takes effect with its next disk.
+pub(crate) fn retype(state: &mut State, id: InstanceId) -> Result<(), Refusal> {
+    let instance = resource::get::<Instance>(state, &id)?;
+    let Some(member) = instance.member() else {
+        return Ok(());
+    };
+    let (definition, _) = resource::get::<Lab>(state, &member.lab)?.definition(state)?;
+    let present = instance
+        .next_type
+        .as_ref()
+        .map_or(&instance.instance_type, |size| &size.name);
+    let Some(server) = definition
+        .server(member.server.as_str())
+        .filter(|server| server.instance_type != *present)
+    else {
+        return Ok(());
+    };
+    let command = resize::ResizeInstance {
+        project: instance.project,
+        instance: id,
+        instance_type: Some(server.instance_type.clone()),
+        disk: None,
+        keeps_disk: false,
+    };
+    resize::resize(state, &command).map(drop)
+}
+
 /// Returns a member's present cables, as a server of a definition without its files.
 pub(crate) fn as_wired(state: &State, instance: &Instance) -> Option<Server> {
     let wiring = instance.wiring.as_ref()?;
@@ -277,21 +305,16 @@ fn wire(state: &mut State, lab: &Lab, server: &Name, id: InstanceId) -> Result<(
 /// Gives the instance the server's interfaces, all plugged in, and makes their missing segments.
 fn connect(state: &mut State, lab: &Lab, server: Server, id: InstanceId) -> Result<(), Refusal> {
     let instance = resource::owned::<Instance>(state, lab.project, &id)?.clone();
-    // The neighbours of a server that is reset alone still have its MACs in their caches. After a change
-    // of the definition, one of them may be fixed for another server.
-    let is_unchanged = instance
-        .member()
-        .is_some_and(|member| member.digest == server.digest);
-    let earlier = if is_unchanged {
-        instance.interfaces()
-    } else {
-        &[]
-    };
-
     let mut interfaces = Vec::new();
     for (position, link) in server.links.iter().enumerate() {
         let segment = ensure_segment(state, lab, &link.segment)?;
-        let kept_mac = earlier.get(position).map(|interface| interface.mac);
+        // The neighbours of a server that is reset alone still have its MACs in their caches. One that was
+        // fixed may be another server's by now.
+        let earlier_mac = instance
+            .interfaces()
+            .get(position)
+            .map(|interface| interface.mac);
+        let kept_mac = earlier_mac.filter(|mac| mac[0] == wiring::GENERATED_MAC_PREFIX);
         interfaces.push(match link.fixed_mac.map(|mac| *mac).or(kept_mac) {
             Some(mac) => Interface {
                 segment,

@@ -81,7 +81,7 @@ fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> R
         Vec::from_iter(
             replaced_disks(state, project)
                 .map(|(_, backup)| backup.name.as_str())
-                .take(REPLACED_DISKS_MAX)
+                .take(kept)
         )
         .join(", ")
     );
@@ -178,6 +178,7 @@ fn replace(
                     image: *image,
                     user_data_sealed: Some(user_data.to_vec()),
                 };
+                lab::change::retype(state, server)?;
                 let outcome = rebuild::rebuild(state, &command)?;
                 lab::change::rewire(state, server, None)?;
                 Ok(outcome)

@@ -14,6 +14,9 @@ use crate::compute::lab::Member;
 use crate::network::network;
 use crate::{Instance, InstanceState, Kind, Outcome, Refusal, State, resource};
 
+/// The first byte of a generated MAC. People who fix one in a lab count from 02:00:00:00:00:01.
+pub(crate) const GENERATED_MAC_PREFIX: u8 = 0xae;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Wiring {
     #[n(0)]
@@ -108,9 +111,11 @@ impl Instance {
 /// Returns a plugged interface with a MAC that was never used.
 pub(crate) fn new_interface(state: &mut State, segment: SegmentId) -> Interface {
     state.mac_count += 1;
+    let mut mac = network::mac(state.mac_count);
+    mac[0] = GENERATED_MAC_PREFIX;
     Interface {
         segment,
-        mac: network::mac(state.mac_count),
+        mac,
         is_unplugged: false,
     }
 }

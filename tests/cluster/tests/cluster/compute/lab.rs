@@ -174,7 +174,7 @@ fn a_repetition_makes_only_what_is_missing(cloud: &Cloud) -> Result<()> {
 }
 
 fn a_changed_file_is_a_difference_until_a_reset(cloud: &Cloud) -> Result<()> {
-    let [pc_before, before] = await_pair(cloud)?;
+    let [_, before] = await_pair(cloud)?;
     let up = up_command(cloud, "pair", &PAIR.replace("first", "second"))?;
     for line in [&format!("{up} --dry-run"), &up, "lab show pair"] {
         let shown = json(cloud, line)?;
@@ -188,16 +188,11 @@ fn a_changed_file_is_a_difference_until_a_reset(cloud: &Cloud) -> Result<()> {
     ctl(cloud, "segment unplug pair-router eth2")?;
     let lab = json(cloud, "lab reset pair --yes --no-wait")?;
     assert_eq!(column(&lab["servers"], "difference"), ["", ""]);
-    let [pc_after, after] = await_pair(cloud)?;
+    let [_, after] = await_pair(cloud)?;
     assert_ne!(after["placement_epoch"], before["placement_epoch"]);
-    assert_eq!(after["id"], before["id"]);
-    assert_eq!(
-        column(&after["interfaces"], "segment_id"),
-        column(&before["interfaces"], "segment_id")
-    );
-    assert_eq!(after["interfaces"][1]["unplugged"], false);
-    // Only a server whose definition is unchanged keeps its MACs.
-    assert_eq!(pc_after["interfaces"], pc_before["interfaces"]);
+    for field in ["id", "interfaces"] {
+        assert_eq!(after[field], before[field], "{field}");
+    }
     Ok(())
 }
 

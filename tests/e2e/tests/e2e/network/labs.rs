@@ -251,6 +251,15 @@ fn each_student_has_a_lab_of_their_own() -> Result<()> {
         ensure!(table.matches("3 asleep").count() == 2, "{table}");
         Ok(())
     })?;
+    ctl(
+        &cloud,
+        "class hours linux Mon 3:00-3:01 --zone UTC --binding",
+    )?;
+    cloud.until("the hours are the reason", || {
+        let shown = ctl(&cloud, &format!("--project {} show lab-web", projects[0]))?;
+        ensure!(shown.contains("until the next lesson"), "{shown}");
+        Ok(())
+    })?;
     ctl(&cloud, "class delete linux --yes")?;
     cloud.until("the lab is free", || {
         ctl(&cloud, "lab delete routing --yes")
@@ -299,7 +308,9 @@ fn an_undo_brings_back_the_cables_and_the_servers_of_the_earlier_lab() -> Result
 
     fs::write(
         &file,
-        server("pc", "second", 1) + &server("new", "second", 3),
+        "type = \"c1.small\"\n".to_owned()
+            + &server("pc", "second", 1)
+            + &server("new", "second", 3),
     )?;
     up(&cloud, &file, "--without-servers")?;
     cloud.until("the last reset is over", || {
@@ -307,6 +318,7 @@ fn an_undo_brings_back_the_cables_and_the_servers_of_the_earlier_lab() -> Result
     })?;
     pc.await_output("ls ~/work || echo reset", "reset")?;
     pc.await_answer("10.5.0.3")?;
+    assert!(in_project("show lab-pc")?.contains("c1.small"));
     ctl(&cloud, "class start linux")?;
     in_project("lab wake lab")?;
     await_stop(old)?;
