@@ -228,12 +228,12 @@ fn each_student_has_a_lab_of_their_own() -> Result<()> {
     for server in [ada, ada_web, bob_web] {
         server.await_output("cat ~/roster.csv", "ada@example.com")?;
     }
-    ada.run("mkdir ~/work; echo client >~/work/answer")?;
-    ada_web.run("mkdir ~/work; echo web >~/work/answer; echo broken >/var/www/html/index.html")?;
-    let archive = cloud.scratch().join("work.zip");
+    ada.run("mkdir ~/task; echo client >~/task/answer")?;
+    ada_web.run("mkdir ~/task; echo web >~/task/answer; echo broken >/var/www/html/index.html")?;
+    let archive = cloud.scratch().join("task.zip");
     ctl(
         &cloud,
-        &format!("class collect linux work --to {}", archive.display()),
+        &format!("class collect linux task --to {}", archive.display()),
     )?;
     let texts = class::texts(fs::read(archive)?)?;
     for server in ["client", "web"] {
@@ -298,12 +298,12 @@ fn an_undo_brings_back_the_cables_and_the_servers_of_the_earlier_lab() -> Result
     };
 
     pc.await_answer("10.5.0.2")?;
-    old.run("echo first >~/work")?;
+    old.run("echo first >~/task")?;
     ctl(&cloud, "class reset linux --yes")?;
-    old.await_output("ls ~/work || echo reset", "reset")?;
+    old.await_output("ls ~/task || echo reset", "reset")?;
     pc.await_answer("10.5.0.2")?;
     for server in [pc, old] {
-        server.run("echo second >~/work")?;
+        server.run("echo second >~/task")?;
     }
 
     fs::write(
@@ -316,7 +316,7 @@ fn an_undo_brings_back_the_cables_and_the_servers_of_the_earlier_lab() -> Result
     cloud.until("the last reset is over", || {
         ctl(&cloud, "class reset linux --yes")
     })?;
-    pc.await_output("ls ~/work || echo reset", "reset")?;
+    pc.await_output("ls ~/task || echo reset", "reset")?;
     pc.await_answer("10.5.0.3")?;
     assert!(in_project("show lab-pc")?.contains("c1.small"));
     ctl(&cloud, "class start linux")?;
@@ -325,7 +325,7 @@ fn an_undo_brings_back_the_cables_and_the_servers_of_the_earlier_lab() -> Result
 
     ctl(&cloud, "class reset linux --undo --yes")?;
     for server in [pc, old] {
-        server.await_output("cat ~/work", "second")?;
+        server.await_output("cat ~/task", "second")?;
     }
     pc.await_answer("10.5.0.2")?;
     await_stop(new)?;
