@@ -31,7 +31,7 @@ pub enum Verb {
     /// Delete a segment. Fails while an instance has an interface on it.
     #[command(visible_alias = "rm")]
     Delete {
-        /// Name or id.
+        /// The segment's name or id.
         #[arg(add = complete::names("segment"))]
         segment: String,
     },
@@ -40,7 +40,7 @@ pub enum Verb {
     Plug {
         #[command(flatten)]
         cable: Cable,
-        /// Name or id. Default: the segment that the interface was on.
+        /// The segment's name or id. Default: the segment that the interface was on.
         #[arg(add = complete::names("segment"))]
         segment: Option<String>,
     },
@@ -64,7 +64,7 @@ pub enum Verb {
 
 #[derive(Debug, Args)]
 pub struct Cable {
-    /// Name or id.
+    /// The instance's name or id.
     #[arg(add = complete::names("instance"))]
     instance: String,
     /// A further interface, such as eth1.

@@ -13,7 +13,10 @@ use minicbor::{Decode, Encode};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{ImageId, LabId, Name, NetworkId, ProjectId, TimestampMs};
 
+use crate::InstanceType;
+use crate::compute::instance::resize;
 use crate::identity::child;
+use crate::identity::project::Quota;
 use crate::network::segment::wiring::Naming;
 use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
@@ -123,6 +126,9 @@ pub struct Member {
     /// When it was launched, set aside or brought back.
     #[n(4)]
     pub since: TimestampMs,
+    /// The largest sizes that definitions have given it. What its user has added does not count.
+    #[n(5)]
+    pub granted: Quota,
 }
 
 impl Instance {
@@ -140,6 +146,20 @@ impl Instance {
             .member()
             .and_then(|member| Name::new(&host_label(&member.server)).ok());
         in_lab.unwrap_or_else(|| self.name.clone())
+    }
+}
+
+impl Server {
+    /// Returns its type, with the disk that its image needs.
+    pub fn size(&self, state: &State) -> Result<InstanceType, Refusal> {
+        let size = state.instance_types.get(&self.instance_type);
+        let size =
+            size.ok_or_else(|| Refusal::not_found(Kind::InstanceType, &self.instance_type))?;
+        let image = crate::resource::get::<crate::Image>(state, &self.image)?;
+        Ok(InstanceType {
+            disk: resize::disk_of(size, image),
+            ..size.clone()
+        })
     }
 }
 

@@ -86,7 +86,7 @@ pub struct Up {
 
 #[derive(Debug, Args)]
 pub struct Named {
-    /// Name or id.
+    /// The lab's name or id.
     #[arg(add = complete::names("lab"))]
     pub lab: String,
 }

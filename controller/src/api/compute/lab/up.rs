@@ -3,11 +3,11 @@
 
 use nube_proto::v1;
 use nube_state::command::{LaunchInstances, RebuildInstance};
-use nube_state::compute::instance::resize;
+
 use nube_state::compute::lab::change::{ChangeLab, LabEdit, Up};
 use nube_state::compute::lab::{self, Definition, Lab, Server, settings};
 use nube_state::identity::project;
-use nube_state::{Command, DesiredState, Image, InstanceType, Kind, State, apply};
+use nube_state::{Command, DesiredState, Image, InstanceType, State, apply};
 use nube_types::{LabId, Name, NetworkId, ProjectId};
 use tonic::Status;
 
@@ -200,12 +200,9 @@ pub fn check_permission(
 
 /// Returns a server's type, with the disk that its image needs.
 pub fn size_of(state: &State, server: &Server) -> Result<InstanceType, Status> {
-    let size = state.instance_types.get(&server.instance_type);
-    let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, &server.instance_type))?;
-    Ok(InstanceType {
-        disk: resize::disk_of(size, resolve::by_id(state, server.image)?),
-        ..size.clone()
-    })
+    server
+        .size(state)
+        .map_err(|refusal| status::from_refusal(&refusal))
 }
 
 /// Checks the quota for all servers at once, so that the error has the whole need.

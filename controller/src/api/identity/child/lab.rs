@@ -1,8 +1,10 @@
 //! A student's copy of the class's lab: its quota, its launch and its reset.
 
 use nube_state::billing::budget;
+use nube_state::compute::instance::resize;
 use nube_state::compute::lab::change::{ChangeLab, LabEdit, Up};
 use nube_state::compute::lab::{self, Definition, Server};
+use nube_state::identity::child::Child;
 use nube_state::identity::child::{self, UpdateChild};
 use nube_state::identity::class::reset::Replacement;
 use nube_state::identity::project::Quota;
@@ -10,6 +12,7 @@ use nube_state::network::segment;
 use nube_state::{Command, Instance, InstanceType, Kind, Project, State};
 use nube_types::TimestampMs;
 use nube_types::{Name, ProjectId};
+use std::collections::BTreeMap;
 use tonic::Status;
 
 use crate::api::compute::lab::up::{self, Servers};
@@ -21,16 +24,8 @@ use crate::wire::status;
 
 /// Returns the quota that instances of these types fill.
 pub fn quota_for<'a>(sizes: impl IntoIterator<Item = &'a InstanceType>) -> Quota {
-    let of_one = |size: &InstanceType| Quota {
-        instances: 1,
-        vcpus: size.vcpus.into(),
-        memory_mib: size.memory.0,
-        disk_mib: size.disk.0,
-        ..Quota::NONE
-    };
-    sizes
-        .into_iter()
-        .fold(Quota::NONE, |sum, size| sum.plus(&of_one(size)))
+    let each = sizes.into_iter().map(Quota::of_instance);
+    each.fold(Quota::NONE, |sum, one| sum.plus(&one))
 }
 
 fn definition(state: &State, child: ProjectId) -> Option<&Definition> {
@@ -65,31 +60,60 @@ fn fitted(state: &State, id: ProjectId) -> Result<UpdateChild, Status> {
         }
     }
 
-    // A class that had one server for each student keeps those when it gets a lab.
-    let single = resolve::instance(state, id, super::control::INSTANCE_NAME).ok();
-    let single = single.filter(|server| {
-        child
-            .seat
-            .as_ref()
-            .is_some_and(|seat| seat.instance_type == server.instance_type)
-            && lab::copy_in(state, id).is_none_or(|copy| server.created_at < copy.created_at)
-    });
-    let earlier = left_over(state, id)
-        .into_iter()
-        .chain(single)
-        .map(|server| Quota {
-            instances: 1,
-            vcpus: server.vcpus.into(),
-            memory_mib: server.memory.0,
-            disk_mib: server.disk.0,
-            ..Quota::NONE
-        });
-    let needed = earlier.fold(quota_for(&sizes), |sum, quota| sum.plus(&quota));
     Ok(UpdateChild {
         project: id,
-        quota: project.quota.plus(&needed.minus(&project.quota)),
+        quota: project.quota.at_least(&needed(state, child)?),
         limits,
     })
+}
+
+/// Returns the quota for the lab's servers, and for what earlier labs and templates have left in the
+/// child. A member's disk never shrinks, and its type changes only with its reset. No server counts for
+/// more than the teacher has given it, so a student cannot raise the quota by growing one.
+fn needed(state: &State, child: &Child) -> Result<Quota, Status> {
+    let id = child.project;
+    let copy = lab::copy_in(state, id);
+    let mut by_server = BTreeMap::new();
+    for (name, instance) in copy
+        .into_iter()
+        .flat_map(|copy| lab::members(state, copy.id))
+    {
+        let granted = instance
+            .member()
+            .map_or(Quota::NONE, |member| member.granted);
+        by_server.insert(
+            name,
+            Quota::of_instance(&instance.reserved()).at_most(&granted),
+        );
+    }
+    for server in definition(state, id)
+        .into_iter()
+        .flat_map(|definition| &definition.servers)
+    {
+        let quota = by_server.entry(server.name.as_str()).or_insert(Quota::NONE);
+        *quota = quota.at_least(&Quota::of_instance(&up::size_of(state, server)?));
+    }
+
+    // A class that had one server for each student keeps those when it gets a lab.
+    let single = resolve::instance(state, id, super::control::INSTANCE_NAME).ok();
+    let single =
+        single.filter(|server| copy.is_none_or(|copy| server.created_at < copy.created_at));
+    let of_single = single.and_then(|server| {
+        let size = state
+            .instance_types
+            .get(&child.seat.as_ref()?.instance_type)?;
+        let disk = state
+            .images
+            .get(&server.image)
+            .map_or(size.disk, |image| resize::disk_of(size, image));
+        let granted = Quota::of_instance(&InstanceType {
+            disk,
+            ..size.clone()
+        });
+        Some(Quota::of_instance(&server.reserved()).at_most(&granted))
+    });
+    let each = by_server.into_values().chain(of_single);
+    Ok(each.fold(Quota::NONE, |sum, one| sum.plus(&one)))
 }
 
 /// Returns the command that fits the child to the class's lab, unless it fits already.

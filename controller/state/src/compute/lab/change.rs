@@ -11,6 +11,7 @@ use crate::command::{
 };
 use crate::compute::instance::sleep::Request;
 use crate::compute::instance::{launch, power, rebuild, resize};
+use crate::identity::project::Quota;
 use crate::identity::{child, project};
 use crate::network::segment::wiring::{self, Interface, Wiring};
 use crate::network::{network, segment};
@@ -274,7 +275,7 @@ pub(crate) fn rewire(
     };
     let lab = resource::get::<Lab>(state, &member.lab)?.clone();
     match earlier {
-        Some(server) => connect(state, &lab, server, id)?,
+        Some(server) => connect(state, &lab, server, Quota::NONE, id)?,
         None => wire(state, &lab, &member.server, id)?,
     }
     delete_empty_segments(state, &lab)
@@ -299,11 +300,18 @@ fn wire(state: &mut State, lab: &Lab, server: &Name, id: InstanceId) -> Result<(
         child::limits::impose_idle_sleep(state, &mut instance);
         crate::compute::instance::store(state, instance);
     }
-    connect(state, lab, server, id)
+    let granted = Quota::of_instance(&server.size(state)?);
+    connect(state, lab, server, granted, id)
 }
 
 /// Gives the instance the server's interfaces, all plugged in, and makes their missing segments.
-fn connect(state: &mut State, lab: &Lab, server: Server, id: InstanceId) -> Result<(), Refusal> {
+fn connect(
+    state: &mut State,
+    lab: &Lab,
+    server: Server,
+    granted: Quota,
+    id: InstanceId,
+) -> Result<(), Refusal> {
     let instance = resource::owned::<Instance>(state, lab.project, &id)?.clone();
     let mut interfaces = Vec::new();
     for (position, link) in server.links.iter().enumerate() {
@@ -330,6 +338,9 @@ fn connect(state: &mut State, lab: &Lab, server: Server, id: InstanceId) -> Resu
         digest: server.digest,
         is_aside: instance.is_aside(),
         since: instance.member().map_or(state.time, |member| member.since),
+        granted: instance
+            .member()
+            .map_or(granted, |member| member.granted.at_least(&granted)),
     };
     let wiring = Wiring {
         interfaces,

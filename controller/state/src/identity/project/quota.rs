@@ -2,6 +2,8 @@
 
 use minicbor::{Decode, Encode};
 
+use crate::InstanceType;
+
 /// The most that may exist at once. `u64::MAX` is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Quota {
@@ -88,6 +90,17 @@ impl Quota {
         names: None,
     };
 
+    /// Returns what one instance of this size takes.
+    pub fn of_instance(size: &InstanceType) -> Self {
+        Self {
+            instances: 1,
+            vcpus: size.vcpus.into(),
+            memory_mib: size.memory.0,
+            disk_mib: size.disk.0,
+            ..Self::NONE
+        }
+    }
+
     /// Returns the limits with their defaults filled in, in the order of [`Self::RESOURCES`].
     pub fn amounts(&self) -> [u64; 10] {
         [
@@ -130,6 +143,16 @@ impl Quota {
     /// No amount falls below zero.
     pub fn minus(&self, other: &Self) -> Self {
         self.combine(other, u64::saturating_sub)
+    }
+
+    /// Returns the larger amount of each resource.
+    pub fn at_least(&self, other: &Self) -> Self {
+        self.combine(other, u64::max)
+    }
+
+    /// Returns the smaller amount of each resource.
+    pub fn at_most(&self, other: &Self) -> Self {
+        self.combine(other, u64::min)
     }
 
     /// Defaults to five, as in EC2, or to no limit if instances are unlimited.

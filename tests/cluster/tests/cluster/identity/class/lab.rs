@@ -103,3 +103,26 @@ fn a_student_who_swaps_a_server_gains_no_quota_and_holds_nobody_up() -> Result<(
     assert_eq!(ann.json("project show")?["quota"], quota);
     Ok(())
 }
+
+#[test]
+#[ignore = "suite identity"]
+fn a_student_who_grows_a_server_gains_no_quota_at_a_reset() -> Result<()> {
+    let cloud = school::up()?;
+    await_version(&cloud, 4)?;
+    let teacher = User::teacher(&cloud)?;
+    teacher.ok(&(up_command(&cloud, "pair", PAIR)? + " --without-servers"))?;
+    write_roster(&cloud, ANN)?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "2 running", 1)?;
+    let ann = User::student(&cloud, "ann")?;
+    let quota = ann.json("project show")?["quota"].take();
+
+    ann.ok("delete lab-pc --wait")?;
+    ann.ok(&format!(
+        "resize lab-router --disk {}M",
+        number(&quota["disk_mib"])?
+    ))?;
+    ann.refused("lab reset lab --yes --no-wait", EXHAUSTED, "quota")?;
+    assert_eq!(ann.json("project show")?["quota"], quota);
+    Ok(())
+}
