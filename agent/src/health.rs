@@ -5,10 +5,11 @@ pub mod check;
 mod storage;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nube_os::problem::{Effect, Problem};
-use nube_proto::agent::v1::Hello;
+use nube_proto::agent::v1::{Hello, PciDevices};
 use nube_proto::v1::HostProblem;
 use tokio::sync::watch;
 
@@ -16,6 +17,7 @@ use crate::driver::starts::Starts;
 use crate::failure;
 use crate::host::accelerator::{Accelerator, Probe};
 use crate::host::changes::Changes;
+use crate::host::pci::Pci;
 use crate::host::{blocking, conntrack_table, uid};
 use crate::runtime::qemu::cpu::Prober;
 
@@ -28,6 +30,15 @@ const REST: Duration = Duration::from_secs(1);
 /// The results of all checks go into the `Hello` this often.
 const PUBLISH_EVERY: Duration = Duration::from_millis(500);
 
+/// A start is retried for about half a minute, and should meanwhile learn that its device is unusable.
+const PCI_INTERVAL: Duration = Duration::from_secs(5);
+
+const PCI_DEVICES: failure::Work = failure::Work {
+    check: "PCI devices",
+    effect: Effect::Degraded,
+    advice: "check that /sys/bus/pci can be read; VMs may not get their devices meanwhile",
+};
+
 pub struct Health {
     pub data_dir: PathBuf,
     pub qemu: PathBuf,
@@ -36,6 +47,7 @@ pub struct Health {
     /// Absent if the configuration chooses emulation.
     pub probe: Option<Probe>,
     pub starts: Starts,
+    pub pci: Arc<Pci>,
     pub uids: uid::Ranges,
 }
 
@@ -57,6 +69,7 @@ impl Health {
             self.watch(&kernel_problems),
             storage::watch(self.data_dir.clone(), &storage_problems),
             self.watch_uids(&uid_problems),
+            self.watch_devices(&hello),
             self.publish(&hello, [&kernel_problems, &storage_problems, &uid_problems])
         );
     }
@@ -141,6 +154,20 @@ impl Health {
                 before != hello.problems
             });
             tokio::time::sleep(PUBLISH_EVERY).await;
+        }
+    }
+
+    /// Keeps the PCI devices in the `Hello` current.
+    async fn watch_devices(&self, hello: &watch::Sender<Hello>) {
+        loop {
+            let pci = Arc::clone(&self.pci);
+            let listed = blocking(move || pci.list()).await;
+            failure::track(PCI_DEVICES, &listed);
+            if let Ok(devices) = listed {
+                let pci = Some(PciDevices { devices });
+                hello.send_if_modified(|hello| std::mem::replace(&mut hello.pci, pci) != hello.pci);
+            }
+            tokio::time::sleep(PCI_INTERVAL).await;
         }
     }
 

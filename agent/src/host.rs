@@ -17,6 +17,7 @@ pub mod namespace;
 pub mod neighbours;
 pub mod nft;
 pub mod pcap;
+pub mod pci;
 pub mod process;
 pub mod routing;
 pub mod settled;

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nube_proto::agent::v1::ProxySettings;
-use nube_proto::agent::v1::{Hello, NetworkChanges, agent_message};
+use nube_proto::agent::v1::{Hello, NetworkChanges, ProxySettings, agent_message};
 use nube_types::net::IpPrefix;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -130,6 +129,7 @@ async fn run_locked(config: Config) -> anyhow::Result<()> {
                 accelerator,
                 probe,
                 starts: driver.starts(),
+                pci: driver.pci(),
                 uids: uid::Ranges::configured(&config),
             };
             serve(

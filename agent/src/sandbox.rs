@@ -48,6 +48,7 @@ pub struct Host {
     pub networks: Arc<Networks>,
     pub guests: Guests,
     pub volumes: Volumes,
+    pub pci: Arc<crate::host::pci::Pci>,
 }
 
 impl Host {

@@ -145,6 +145,9 @@ impl Sleepers {
         let is_awake_or_failed =
             |status: &Status| !status.is_suspended || status.failures != failures;
         match timeout(WAKE_MAX, status.wait_for(is_awake_or_failed)).await {
+            Ok(Ok(status)) if status.journal.lacks_room() && status.is_suspended => {
+                Err(DriverError::host("wake", "no host has room for it"))
+            }
             Ok(Ok(status)) if status.is_suspended => {
                 Err(DriverError::host("wake", &status.journal.last.problem))
             }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nube_state::{InstanceState, State};
+use nube_state::{Instance, InstanceState, State};
 use nube_types::{InstanceId, ProjectId, Queue, Turn};
 use tokio::time::{Instant, sleep_until};
 
@@ -46,8 +46,10 @@ impl Pace {
     fn is_behind(&self, state: &State) -> bool {
         let mut launched = self.launched();
         if launched.len() > UNREPORTED_MAX {
-            let state_of = |id: &InstanceId| state.instances.get(id).map(|instance| instance.state);
-            launched.retain(|id| state_of(id) == Some(InstanceState::Pending));
+            let is_unreported = |instance: &Instance| {
+                instance.state == InstanceState::Pending && !instance.awaits_start()
+            };
+            launched.retain(|id| state.instances.get(id).is_some_and(is_unreported));
         }
         launched.len() > UNREPORTED_MAX
     }

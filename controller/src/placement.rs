@@ -1,7 +1,9 @@
 //! Converts between the state and the scheduler, and presents placement explanations with or
 //! without host names.
 
+pub mod devices;
 pub mod fleet;
+pub mod lessons;
 
 use std::collections::BTreeMap;
 
@@ -112,10 +114,13 @@ pub fn needs(request: &Request) -> HostNeeds {
 
 /// Reconstructs an instance's scheduling request.
 pub fn current_request(state: &State, instance: &Instance) -> Request {
-    let reserved = instance.reserved();
+    let (vcpus, memory, disk) = instance.size_on_host();
     let image = nube_state::compute::instance::pinned::total(instance);
-    let disk = Mib(reserved.disk.0.saturating_add(image.0));
-    of_instance(state, instance, (reserved.vcpus, reserved.memory, disk))
+    of_instance(
+        state,
+        instance,
+        (vcpus, memory, Mib(disk.0.saturating_add(image.0))),
+    )
 }
 
 /// The disk space of a new instance with its image, which the chosen host may not have yet.

@@ -22,6 +22,7 @@ pub mod problems;
 pub mod readiness;
 pub mod replace;
 pub mod restores;
+pub mod room;
 pub mod scaling;
 pub mod scrub;
 pub mod timetables;
@@ -196,6 +197,29 @@ fn first_entry(context: &Context) -> InitCluster {
 fn leading_term(context: &Context) -> Option<u64> {
     let status = context.raft.status();
     status.leader_ready.then_some(status.term)
+}
+
+/// Ends a round of a loop that plans after each change of the state. A round without a command is
+/// followed by a rest in proportion to its length, so that a large cluster is not planned without pause.
+async fn propose_or_rest(
+    context: &Context,
+    planned: Option<(u64, Command)>,
+    begun: std::time::Instant,
+) {
+    const REST_PER_WORK: u32 = 20;
+    const REST_MIN: Duration = Duration::from_millis(5);
+    const REST_AFTER_FAILURE: Duration = Duration::from_millis(100);
+    let rest = match planned {
+        None => REST_MIN
+            .max(begun.elapsed() * REST_PER_WORK)
+            .min(Duration::from_millis(TICK_MS)),
+        // A failure is logged, and the next round plans again.
+        Some((term, command)) => match propose(context, term, command).await {
+            Ok(Outcome::Refused(_)) | Err(_) => REST_AFTER_FAILURE,
+            Ok(_) => return,
+        },
+    };
+    tokio::time::sleep(rest).await;
 }
 
 /// Returns when this controller no longer leads in `term`.

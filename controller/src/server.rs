@@ -22,8 +22,7 @@ use futures::FutureExt;
 use nube_proto::agent::v1::agent_service_server::AgentServiceServer;
 use nube_proto::peer::v1::peer_service_server::PeerServiceServer;
 use nube_types::Shares;
-use nube_types::limits::BACKUP_READERS_MAX;
-use nube_types::limits::{MESSAGE_BYTES_MAX, WATCHERS_MAX};
+use nube_types::limits::{BACKUP_READERS_MAX, MESSAGE_BYTES_MAX, WATCHERS_MAX};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -141,6 +140,8 @@ fn start_loops(context: &SharedContext) -> JoinSet<()> {
             reconcile::billing::close_months(shared()).boxed(),
         ),
         ("moves", reconcile::moves::run(shared()).boxed()),
+        ("room", reconcile::room::run(shared()).boxed()),
+        ("devices", reconcile::room::follow_devices(shared()).boxed()),
         ("backups", reconcile::backups::run(shared()).boxed()),
         ("restores", reconcile::restores::run(shared()).boxed()),
         ("file checks", reconcile::scrub::run(shared()).boxed()),

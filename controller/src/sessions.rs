@@ -10,9 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use nube_proto::agent::v1::StreamTraffic;
 use nube_proto::agent::v1::controller_message::Message;
-use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
+use nube_proto::agent::v1::{ControllerMessage, OpenStream, StreamTraffic, open_stream};
 use nube_scheduler::{Driver, Request};
 use nube_state::Instance;
 use nube_types::ability::{Abilities, Ability};
@@ -45,6 +44,8 @@ pub struct HostHealth {
     pub silent_peers: Vec<String>,
     /// The networks for which the host has confirmed an exam's cut.
     pub cut_off_networks: BTreeSet<NetworkId>,
+    /// It is `None` until the agent has looked.
+    pub pci_devices: Option<Vec<nube_proto::v1::PciDevice>>,
 }
 
 impl HostHealth {

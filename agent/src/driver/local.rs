@@ -53,6 +53,7 @@ use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
+use crate::host::pci::Pci;
 use crate::host::process::{self, Run};
 use crate::host::tcp_probe::probe;
 use crate::host::{blocking, lock};
@@ -69,12 +70,10 @@ use crate::sandbox::convert::Conversion;
 use crate::sandbox::reader::Reader;
 use crate::sandbox::watch::GuestEnded;
 use crate::sandbox::{Host, Settings, pause};
-use crate::sleep::Cause;
-use crate::sleep::{Sleepers, Status};
+use crate::sleep::{Cause, Sleepers, Status};
 use crate::transfer::Listener;
-use crate::volume::DiskId;
 use crate::volume::changes::{RawCopy, Tracking};
-use crate::volume::{Sources, VolumeSpec, Volumes};
+use crate::volume::{DiskId, Sources, VolumeSpec, Volumes};
 
 /// Number of ended runs that may wait for the reconciler. If there are more, the tasks
 /// that watch the guests wait.
@@ -130,6 +129,7 @@ impl LocalDriver {
                 meter,
             )),
             guests: Guests::default(),
+            pci: Arc::new(Pci::new("/")),
             volumes: Volumes::open(&config.instances_dir).map_err(fault)?,
             config,
         });
@@ -160,6 +160,10 @@ impl LocalDriver {
     /// The networks of this host's guests, for the code that sets their rules.
     pub fn networks(&self) -> Arc<Networks> {
         Arc::clone(&self.host.networks)
+    }
+
+    pub fn pci(&self) -> Arc<Pci> {
+        Arc::clone(&self.host.pci)
     }
 
     /// Whether recent starts on this host have failed.

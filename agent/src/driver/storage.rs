@@ -19,6 +19,7 @@ pub struct MoveSpec {
     pub id: OperationId,
     pub step: MoveStep,
     pub is_live: bool,
+    pub is_asleep: bool,
     /// `None` if only a volume moves.
     pub instance: Option<InstanceId>,
     /// `None` also if the instance was deleted, or the move was aborted.

@@ -351,6 +351,7 @@ pub(super) mod test {
             tpm: None,
             windows: None,
             wiring: crate::guest::Wiring::default(),
+            pci_devices: Vec::new(),
         }
     }
 

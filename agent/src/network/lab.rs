@@ -349,6 +349,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         tpm: None,
         windows: None,
         wiring: crate::guest::Wiring::default(),
+        pci_devices: Vec::new(),
     }
 }
 

@@ -213,6 +213,7 @@ fn prepare(directory: &Path, settings: &Settings, listeners: &Listeners) -> io::
         view: View::Host,
         sockets: None,
         fencer: None,
+        passthrough: None,
     })
 }
 

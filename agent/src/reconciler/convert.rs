@@ -20,7 +20,7 @@ use nube_types::limits::{
 use nube_types::{InstanceId, Name, PlacementEpoch};
 
 use crate::guest::keys::Login;
-use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec, Tpm, Windows};
+use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PciSpec, PortSpec, Tpm, Windows};
 use crate::network::spec::mac;
 use crate::reconciler::instance::{Desire, DesiredInstance, Version};
 
@@ -192,8 +192,17 @@ fn guest(
         }),
         windows,
         wiring,
+        pci_devices: spec.pci_devices.into_iter().map(pci_device).collect(),
     };
     media::add(guest, spec.media)
+}
+
+fn pci_device(device: nube_proto::v1::PciDevice) -> PciSpec {
+    PciSpec {
+        address: device.address,
+        model: device.model,
+        serial: device.serial,
+    }
 }
 
 fn hardware(wanted: nube_proto::v1::Hardware) -> Result<Hardware, String> {

@@ -78,6 +78,8 @@ pub(super) fn hello(
         capabilities: capabilities(),
         abilities: nube_types::ability::Abilities::all().numbers(),
         accepts_changes: true,
+        // The health checks fill it in.
+        pci: None,
     }
 }
 

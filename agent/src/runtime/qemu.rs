@@ -17,6 +17,7 @@ mod grow;
 pub mod guest_agent;
 mod migrate;
 pub(crate) mod overlay;
+mod passthrough;
 pub(crate) mod screen;
 mod start;
 #[cfg(test)]

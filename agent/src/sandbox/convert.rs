@@ -135,6 +135,7 @@ impl Conversion {
             view: View::Converters,
             sockets: Some(self.directory.clone()),
             fencer: None,
+            passthrough: None,
         };
         let _child = host::blocking(move || Child::start(launch, NICE, CGROUP)).await?;
         let begun = Instant::now();

@@ -10,6 +10,7 @@
 //!  /proc                          this one process
 //!  /dev/null  /dev/urandom        the first tells QEMU which file locks the kernel has
 //!  /dev/kvm                       only if the guest runs on KVM
+//!  /dev/vfio  /pci                only for the host's devices that the guest has
 //!  /volumes                       sockets of its Ceph volumes, on a host that has Ceph
 //! ```
 //!
@@ -41,6 +42,8 @@ const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
 const PLACE: &CStr = c"/sys";
 /// Where QEMU finds the sockets of its volumes.
 pub const SOCKETS: &str = "/volumes";
+/// Where QEMU finds a folder for each of its PCI functions, in place of the one in sysfs.
+pub const PCI_FUNCTIONS: &str = "/pci";
 /// The programs that an import runs. Only the first is required.
 pub const CONVERTERS: [&str; 2] = ["/usr/bin/qemu-img", "/usr/bin/sqfs2tar"];
 /// For file systems from which nothing is started.
@@ -75,6 +78,8 @@ pub struct Jail {
     mounts: Vec<(CString, CString)>,
     /// The one of those that is not read-only.
     writable: Option<CString>,
+    /// The targets of symbolic links, and where they are in the new root.
+    links: Vec<(CString, CString)>,
 }
 
 impl Jail {
@@ -131,6 +136,7 @@ impl Jail {
                 .then(|| inside(Path::new(SOCKETS)))
                 .transpose()?,
             files,
+            links: Vec::new(),
             mounts: host_paths.iter().map(to_mount).collect::<io::Result<_>>()?,
         })
     }
@@ -143,6 +149,34 @@ impl Jail {
             self.directories.push(at.clone());
             self.mounts
                 .push((CString::new(directory.as_os_str().as_bytes())?, at));
+        }
+        Ok(self)
+    }
+
+    /// Adds the VFIO groups of these functions. Of a function's folder in sysfs, QEMU reads only the
+    /// name of the link to its group.
+    pub fn with_pci_functions(mut self, functions: &[(String, u32)]) -> io::Result<Self> {
+        if functions.is_empty() {
+            return Ok(self);
+        }
+        self.directories.extend([
+            inside(Path::new("/dev/vfio"))?,
+            inside(Path::new(PCI_FUNCTIONS))?,
+        ]);
+        let mut devices = BTreeSet::from(["/dev/vfio/vfio".to_owned()]);
+        for (address, group) in functions {
+            let folder = Path::new(PCI_FUNCTIONS).join(address);
+            self.directories.push(inside(&folder)?);
+            self.links.push((
+                CString::new(group.to_string())?,
+                inside(&folder.join("iommu_group"))?,
+            ));
+            devices.insert(format!("/dev/vfio/{group}"));
+        }
+        for device in devices {
+            let at = inside(Path::new(&device))?;
+            self.files.push(at.clone());
+            self.mounts.push((CString::new(device)?, at));
         }
         Ok(self)
     }
@@ -186,6 +220,9 @@ impl Jail {
             }
             for path in &self.files {
                 check(libc::mknod(path.as_ptr(), libc::S_IFREG | 0o600, 0))?;
+            }
+            for (target, path) in &self.links {
+                check(libc::symlink(target.as_ptr(), path.as_ptr()))?;
             }
             libc::umask(mask);
         }

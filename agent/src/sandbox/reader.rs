@@ -70,6 +70,7 @@ impl Reader {
             view: View::Program,
             sockets: None,
             fencer: None,
+            passthrough: None,
         };
         let result = match host::blocking(move || Child::start(launch, NICE, "reader")).await {
             Ok(_child) => {

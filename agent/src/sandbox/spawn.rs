@@ -62,8 +62,18 @@ pub struct Launch {
     pub view: View,
     /// A directory that it also sees, as [`super::jail::SOCKETS`].
     pub sockets: Option<PathBuf>,
+    /// The host's devices that it may open.
+    pub passthrough: Option<Passthrough>,
     /// Set for a leased instance.
     pub fencer: Option<Fencer>,
+}
+
+#[derive(Debug)]
+pub struct Passthrough {
+    /// The address and the IOMMU group of each PCI function.
+    pub functions: Vec<(String, u32)>,
+    /// A device may write to any page of its guest, so the kernel locks all of them.
+    pub locked_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -181,6 +191,7 @@ pub struct ChildSetup {
     cgroup: Entrance<RawFd>,
     inherited: Vec<RawFd>,
     open_files: u64,
+    locked_bytes: Option<u64>,
     uid: u32,
     group: Option<u32>,
     #[serde(skip)]
@@ -195,7 +206,13 @@ impl ChildSetup {
             View::Host => None,
             view => Some(
                 Jail::for_program(&launch.program, view)?
-                    .with_sockets(launch.sockets.as_deref())?,
+                    .with_sockets(launch.sockets.as_deref())?
+                    .with_pci_functions(
+                        launch
+                            .passthrough
+                            .as_ref()
+                            .map_or(&[], |granted| &granted.functions),
+                    )?,
             ),
         };
         let agent_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
@@ -205,6 +222,10 @@ impl ChildSetup {
             inherited: launch.inherited.iter().map(AsRawFd::as_raw_fd).collect(),
             uid: launch.uid,
             open_files: launch.open_files.min(agent_limit.unwrap_or(u64::MAX)),
+            locked_bytes: launch
+                .passthrough
+                .as_ref()
+                .map(|granted| granted.locked_bytes),
             group: launch.group,
             jail,
             fencer: None,
@@ -292,6 +313,9 @@ impl ChildSetup {
         // SAFETY: plain system calls; buffers are on this stack and outlive them.
         unsafe {
             limit(libc::RLIMIT_CORE, 0)?;
+            if let Some(bytes) = self.locked_bytes {
+                limit(libc::RLIMIT_MEMLOCK, bytes)?;
+            }
             if uid != 0 {
                 // A shim keeps the agent's limit, which the container's services inherit.
                 limit(libc::RLIMIT_NOFILE, self.open_files)?;
@@ -350,6 +374,7 @@ mod test {
                 group: None,
                 view: View::Program,
                 fencer: None,
+                passthrough: None,
             },
             exec,
         )

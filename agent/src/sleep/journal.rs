@@ -23,9 +23,15 @@ pub struct SleepSettings {
     wake: bool,
     until_woken: bool,
     acknowledged: u64,
-    /// The instance sleeps with its lab, so being idle is only reported.
+    /// Being idle is only reported, because the instance sleeps with its lab or has a device.
     #[serde(default)]
-    pub with_lab: bool,
+    pub reports_idleness: bool,
+    #[serde(default)]
+    releases: bool,
+    #[serde(default)]
+    granted: u64,
+    #[serde(default)]
+    pub without_room: bool,
     /// This is `None` if the cluster has nothing about this instance's sleep. It is never on disk.
     #[serde(skip)]
     pub key: Option<[u8; 32]>,
@@ -47,7 +53,10 @@ impl SleepSettings {
             wake: sleep.wake,
             until_woken: sleep.until_woken,
             acknowledged: sleep.acknowledged,
-            with_lab: sleep.with_lab,
+            reports_idleness: sleep.reports_idleness,
+            releases: sleep.releases,
+            granted: sleep.granted,
+            without_room: sleep.without_room,
             key: sleep.key[..].try_into().ok(),
         };
         Some((desired.instance_id.parse().ok()?, orders))
@@ -74,6 +83,8 @@ impl Journal {
     /// Takes the leader's settings, and drops the entries that they confirm.
     pub fn apply_settings(&mut self, mut orders: SleepSettings) {
         orders.key = orders.key.or(self.orders.key);
+        // A restored cluster does not take back a grant.
+        orders.granted = orders.granted.max(self.orders.granted);
         self.earlier
             .retain(|entry| entry.sequence > orders.acknowledged);
         self.orders = orders;
@@ -96,6 +107,8 @@ impl Journal {
             entry.problem = String::new();
             entry.is_brief = false;
             entry.is_idle = false;
+            entry.wants_room = false;
+            entry.wants_room_for_work = false;
             change(entry);
         });
     }
@@ -113,6 +126,7 @@ impl Journal {
         change(&mut self.last);
         if !self.last.is_asleep {
             self.last.saved_mib = 0;
+            self.last.wants_room = self.lacks_room();
             self.ignores_traffic &= self.last.is_brief;
         }
         // The bill needs only the changes.
@@ -124,6 +138,48 @@ impl Journal {
         {
             self.earlier.push(previous);
         }
+    }
+
+    /// Returns whether the VM has released its room, and so must not wake.
+    pub fn lacks_room(&self) -> bool {
+        self.last.released > self.orders.granted
+    }
+
+    /// Releases the room of a VM that is at rest, if the leader wants that. Returns whether it did.
+    pub fn release_room(&mut self, now_ms: u64) -> bool {
+        let is_due =
+            self.orders.releases && self.orders.runs && self.last.is_asleep && !self.lacks_room();
+        if is_due {
+            self.add(now_ms, |entry| {
+                entry.released = entry.sequence;
+                entry.wants_room = false;
+                entry.wants_room_for_work = false;
+            });
+        }
+        is_due
+    }
+
+    /// Asks for the room to wake, unless that is done. Returns whether it added an entry.
+    pub fn ask_for_room(&mut self, now_ms: u64, is_for_work: bool) -> bool {
+        let has_asked = self.last.wants_room && (is_for_work || !self.last.wants_room_for_work);
+        let is_due = self.last.is_asleep && self.lacks_room() && !has_asked;
+        if is_due {
+            self.add(now_ms, |entry| {
+                entry.wants_room = true;
+                entry.wants_room_for_work = is_for_work;
+            });
+        }
+        is_due
+    }
+
+    /// Adds the first entry of a new agent, or of a new host. The leader may have a later entry that was
+    /// never written, and that may have been a release. What was to wake the VM is forgotten.
+    pub fn resume(&mut self, now_ms: u64) {
+        self.add(now_ms, |entry| {
+            entry.wants_room = false;
+            entry.wants_room_for_work = false;
+        });
+        self.release_room(now_ms);
     }
 
     /// Returns whether the owner has put the instance to sleep so that traffic does not wake it.

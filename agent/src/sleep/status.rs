@@ -107,7 +107,7 @@ impl Status {
 
     pub(super) fn keep_awake(&mut self, cause: Cause) {
         match self.is_suspended {
-            true => self.wake_cause = self.wake_cause.take().max(Some(cause.clone())),
+            true => self.wake_later(cause.clone()),
             false => self.note(cause.clone()),
         }
         self.holds.push(cause);
@@ -181,6 +181,36 @@ impl Status {
         self.wake_cause = None;
     }
 
+    /// Notes traffic that wakes the VM once it has room.
+    pub fn wake_later(&mut self, cause: Cause) {
+        self.wake_cause = self.wake_cause.take().max(Some(cause));
+    }
+
+    /// Answers a request for the state that the instance is already in. A request to sleep also ends a
+    /// wait for room.
+    pub fn answer_fulfilled_request(&mut self) {
+        let is_asleep = self.journal.last.is_asleep;
+        if self.journal.request() != Some(is_asleep) {
+            return;
+        }
+        let has_waited = is_asleep && self.journal.last.wants_room;
+        self.journal.answer(is_asleep, now_ms(), |_| {});
+        if has_waited {
+            self.failures += 1;
+            self.wake_cause = None;
+        }
+        self.note(Cause::Owner("a request"));
+        self.is_dirty = true;
+    }
+
+    /// Releases the room of a VM that nothing wakes, or asks for it again.
+    pub fn settle_room(&mut self) {
+        self.is_dirty |= match self.should_wake() {
+            Some(cause) => self.journal.ask_for_room(now_ms(), cause.is_work()),
+            None => self.journal.release_room(now_ms()),
+        };
+    }
+
     /// Returns the rest of the idle time, or `None` if being idle never leads to sleep.
     fn idle_left(&self) -> Option<Duration> {
         // Traffic that the instance must ignore does not earn it any idle time.
@@ -199,10 +229,11 @@ impl Status {
             && (self.journal.last.is_brief || self.idle_left() == Some(Duration::ZERO))
     }
 
-    /// Journals that a lab's server has become idle or busy. The leader decides when the lab sleeps.
+    /// Journals that the instance has become idle or busy, if the leader decides what follows from that.
     pub fn report_idleness(&mut self) {
         let journal = &self.journal;
-        if !journal.orders.with_lab || journal.last.is_brief || journal.request().is_some() {
+        if !journal.orders.reports_idleness || journal.last.is_brief || journal.request().is_some()
+        {
             return;
         }
         let is_idle = journal.orders.runs && self.is_idle();
@@ -213,7 +244,7 @@ impl Status {
     }
 
     pub fn should_sleep(&self) -> bool {
-        let decides_alone = !self.journal.orders.with_lab || self.journal.last.is_brief;
+        let decides_alone = !self.journal.orders.reports_idleness || self.journal.last.is_brief;
         let is_idle = decides_alone && self.is_idle();
         // The host's work defers even the owner's request, which in turn overrides being idle.
         self.journal.orders.runs

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use nube_proto::agent::v1::DisplacedDisk;
-use nube_proto::agent::v1::{DesiredMove, DesiredVolume, VolumeSource, VolumeUser};
+use nube_proto::agent::v1::{DesiredMove, DesiredVolume, DisplacedDisk, VolumeSource, VolumeUser};
 use nube_proto::v1::{Blob, Image, VolumeBackend};
 use nube_types::PlacementEpoch;
 use nube_types::limits::{VOLUME_MIB, VOLUMES_PER_INSTANCE_MAX};
@@ -12,8 +11,7 @@ use nube_types::limits::{VOLUME_MIB, VOLUMES_PER_INSTANCE_MAX};
 use super::Desired;
 use crate::driver::storage::MoveSpec;
 use crate::reconciler::convert;
-use crate::volume::DiskId;
-use crate::volume::{Source, User, VolumeSpec};
+use crate::volume::{DiskId, Source, User, VolumeSpec};
 
 pub fn desired(volumes: Vec<DesiredVolume>, moves: Vec<DesiredMove>) -> Desired {
     fn valid<T>(converted: Result<Arc<T>, String>) -> Option<Arc<T>> {
@@ -113,6 +111,7 @@ fn one_move(mut wire: DesiredMove) -> Result<Arc<MoveSpec>, String> {
         id: id(&wire.operation_id)?,
         step: wire.step(),
         is_live: wire.live,
+        is_asleep: wire.asleep,
         has_disk: wire
             .instance
             .as_ref()

@@ -4,11 +4,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use nube_proto::agent::v1::FurtherInterface;
 use nube_proto::agent::v1::{
-    Desired, DesiredInstance, InstanceSpec, KeyChanges, Media, Port, WarmImages,
+    Desired, DesiredInstance, FurtherInterface, InstanceSpec, KeyChanges, Media, Port, WarmImages,
 };
 use nube_proto::machine;
+use nube_state::cluster::node::device;
 use nube_state::cluster::operation::moves;
 use nube_state::cluster::version;
 use nube_state::compute::instance::{keys, resize};
@@ -152,8 +152,11 @@ impl<'a> Listed<'a> {
                 let held = instance.queued_since.map_or("", |_| " held");
                 let made = if has_disk(instance) { " made" } else { "" };
                 let timeout = convert::id_or_empty(instance.stop_timeout_s);
+                let room = instance.room.as_ref().map_or(String::new(), |room| {
+                    format!(" {} {}", room.is_held, room.granted_for)
+                });
                 format!(
-                    "{} {} {} {order:?} {media:?} {sleep:?}{held}{made}{timeout}",
+                    "{} {} {} {order:?} {media:?} {sleep:?}{held}{made}{timeout}{room}",
                     instance.id, instance.epoch.0, instance.name
                 )
             }
@@ -191,7 +194,7 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
         instance_id: instance.id.to_string(),
         placement_epoch: instance.epoch.0,
         generation: instance.generation,
-        state: convert::desired(instance.desired).into(),
+        state: convert::desired(instance.desired_on_host()).into(),
         reboot_count: instance.reboot_count,
         force: instance.force,
         spec,
@@ -318,7 +321,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         user_data: user_data.unwrap_or_default().into(),
         // `with_instances` sets the key.
         ssh_host_private_key: String::new(),
-        cold: instance.needs.cold == Some(true),
+        // A boot snapshot has none of the host's devices.
+        cold: instance.needs.cold == Some(true) || instance.device_need().is_some(),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
 
         disk_iops: limits.iops,
@@ -346,6 +350,9 @@ fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec 
         disk_generation: instance.disk_generation.unwrap_or_default(),
         interfaces: interfaces.collect(),
         routed_interface: instance.routed_interface_name().unwrap_or_default(),
+        pci_devices: device::of_instance(state, instance)
+            .map(convert::room::offer)
+            .collect(),
         network_admin: lab::settings::is_network_admin(state, instance),
         ..InstanceSpec::default()
     };

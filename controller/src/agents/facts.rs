@@ -24,6 +24,8 @@ const LISTED_MAX: usize = 16;
 /// No host has this many networks, so the limit only bounds what a faulty agent sends.
 const CUT_OFF_NETWORKS_MAX: usize = 16_384;
 const DRIVERS_MAX: usize = 8;
+/// Each virtual function of a network card counts as a device.
+const PCI_DEVICES_MAX: usize = 256;
 /// Health check results per host. An instance may be a target of several load balancers.
 const VERDICTS_MAX: usize = 10_000;
 const VERDICT_REASON_BYTES_MAX: usize = 100;
@@ -144,7 +146,23 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
         commands: problem.commands.iter().take(LISTED_MAX).map(text).collect(),
         ..*problem
     };
+    let device = |device: &v1::PciDevice| v1::PciDevice {
+        address: text(&device.address),
+        model: text(&device.model),
+        serial: text(&device.serial),
+        description: text(&device.description),
+        obstacle: text(&device.obstacle),
+        advice: text(&device.advice),
+        ..v1::PciDevice::default()
+    };
     HostHealth {
+        pci_devices: hello.pci.as_ref().map(|pci| {
+            pci.devices
+                .iter()
+                .take(PCI_DEVICES_MAX)
+                .map(device)
+                .collect()
+        }),
         processor: text(&hello.processor),
         name: text(&hello.node_name),
         cut_off_networks: hello

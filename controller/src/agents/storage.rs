@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use nube_proto::agent::v1::DisplacedDisk;
 use nube_proto::agent::v1::{
-    DesiredInstance, DesiredMove, DesiredVolume, MoveStep, StorageReport, VolumeSource, VolumeUser,
+    DesiredInstance, DesiredMove, DesiredVolume, DisplacedDisk, MoveStep, StorageReport,
+    VolumeSource, VolumeUser,
 };
 use nube_state::cluster::operation;
 use nube_state::cluster::operation::moves::{self, MoveResult, Task};
@@ -143,6 +143,7 @@ pub fn moves(
             operation_id: operation.id.to_string(),
             step: step.map_or(0, |(_, step)| (*step).into()),
             live: migration.is_live,
+            asleep: migration.is_asleep,
             instance,
             volumes: migration.volumes.iter().map(volume).collect(),
             target_address: convert::id_or_empty(target.map(Ipv4Addr::from_bits)),

@@ -4,6 +4,7 @@ pub mod adoption;
 pub mod backup_schedule;
 pub mod cluster;
 pub mod cluster_backup;
+mod device;
 pub mod event;
 pub mod join;
 pub mod maintenance;

@@ -8,7 +8,6 @@ mod login;
 
 use std::cell::RefCell;
 
-pub use self::login::if_revocation_waits;
 use nube_present::resource::network::exposed_port;
 use nube_present::resource::network::published_name;
 use nube_proto::v1;
@@ -19,11 +18,11 @@ use nube_state::storage::backup::protection;
 use nube_state::storage::image::UserDataSupport;
 use nube_state::storage::volume;
 use nube_state::{Datasource, DiskUse, Image, Instance, Outcome, State};
-use nube_types::{ExposedPortId, ImageId, InstanceId, ProjectId};
-use nube_types::{PublishedNameId, ScalingGroupId};
+use nube_types::{ExposedPortId, ImageId, InstanceId, ProjectId, PublishedNameId, ScalingGroupId};
 use tonic::codegen::http::{HeaderMap, Response};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+pub use self::login::if_revocation_waits;
 use super::mutate::Applied;
 use super::network::path;
 use super::resolve;
@@ -92,6 +91,16 @@ pub fn review_launch(request: &v1::LaunchInstancesRequest, applied: &Applied<'_>
     if_unreachable(applied.state, instance);
     if_network_is_fixed(applied.state, instance);
     if_nothing_to_restore(applied.state, instance);
+    if_stopped_instead_of_sleep(instance, request.sleep_policy.is_some());
+}
+
+/// Warns that a VM with a device is stopped where its new settings would put it to sleep.
+pub fn if_stopped_instead_of_sleep(instance: &Instance, has_new_settings: bool) {
+    if has_new_settings && instance.device_need().is_some() {
+        add(
+            "a VM with a device cannot sleep, so it is stopped instead, and traffic does not start it",
+        );
+    }
 }
 
 /// Warns of a container that cannot give its further interfaces an address.

@@ -1,7 +1,7 @@
 //! The leader's loop that chooses the targets of queued moves.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::Instant;
 
 use nube_proto::host::is_older_qemu;
 use nube_scheduler::{Fleet, Request};
@@ -15,12 +15,10 @@ use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State};
 use nube_types::ability::Ability;
 use nube_types::{ImageId, NodeId, ProjectId, Rotation};
 
-use super::{leading_term, propose, scaling};
+use super::{leading_term, propose_or_rest, scaling};
 use crate::context::SharedContext;
 use crate::placement;
 use crate::sessions::Agents;
-
-const EVERY: Duration = Duration::from_millis(100);
 
 /// What agents have told this controller, outside the log.
 pub trait Facts {
@@ -59,7 +57,7 @@ pub enum Target {
 }
 
 /// Why a running VM cannot move between these hosts. The agents check again what the VM runs with.
-fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static str> {
+pub(super) fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static str> {
     let can_adapt = from.can(Ability::AdaptsProcessors) && to.can(Ability::AdaptsProcessors);
     let from = &from.facts;
     let to = &to.facts;
@@ -92,7 +90,7 @@ fn choose(
     facts: &dyn Facts,
 ) -> Option<NodeId> {
     let mut avoid = facts.avoid(request);
-    if load.is_live {
+    if load.is_live || load.is_asleep {
         // Only the agent knows the QEMU and the CPU that the VM was started with.
         let source_qemu = &from.facts.hypervisor_version;
         let is_older = |node: &&Node| {
@@ -123,6 +121,15 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     if load.lacks_disk() {
         return Target::None("one of its disks is missing".to_owned());
     }
+    if let Some(granted) = queued.to.filter(|_| queued.for_room.is_some()) {
+        return match state.nodes.get(&granted) {
+            Some(host) if !begin::can_take(state, host, &load) => {
+                Target::None("the new host can no longer take it".to_owned())
+            }
+            _ if begin::is_busy(state, granted, &load) => Target::Later,
+            _ => Target::Host(granted),
+        };
+    }
     let request = request(state, &load);
 
     // Sort the candidates into hosts that are free now and hosts that are busy with other moves.
@@ -138,8 +145,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
         .filter(|node| begin::can_take(state, node, &load))
     {
         let mut host = placement::host(state, node);
-        if let Some(reason) = load
-            .is_live
+        if let Some(reason) = (load.is_live || load.is_asleep)
             .then(|| incompatibility(from, node, facts))
             .flatten()
         {
@@ -167,15 +173,18 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
         return Target::Later;
     }
 
-    // No host fits, so explain why.
-    let decision = free.explain(&request);
+    Target::None(why_no_host(&free, &request, live_obstacle))
+}
+
+fn why_no_host(free: &Fleet, request: &Request, live_obstacle: Option<&str>) -> String {
+    let decision = free.explain(request);
     let mut refusals: Vec<String> = decision
         .verdicts()
         .map(|verdict| verdict.refused_for().to_owned())
         .collect();
     refusals.sort();
     refusals.dedup();
-    Target::None(match live_obstacle {
+    match live_obstacle {
         _ if !refusals.is_empty() => format!(
             "no other host can take it (refused for: {})",
             refusals.join(", ")
@@ -184,7 +193,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
         None => {
             "no other host that supports moves, its hardware and its volumes can take it".to_owned()
         }
-    })
+    }
 }
 
 /// Returns what an evacuation could not move, each with its cause. It plays the moves on a copy of
@@ -242,17 +251,14 @@ pub fn next(state: &State, facts: &dyn Facts, turns: &mut Rotation<ProjectId>) -
 }
 
 pub async fn run(context: SharedContext) {
-    let mut planned_index = 0;
     let mut turns = Rotation::default();
-    loop {
-        tokio::time::sleep(EVERY).await;
-        let state = context.views.now();
-        if std::mem::replace(&mut planned_index, state.index) != state.index
-            && let Some(term) = leading_term(&context)
-            && let Some(command) = next(&state, &context.agents, &mut turns)
-        {
-            // A failure is logged, and the next round plans again.
-            propose(&context, term, command).await.ok();
-        }
+    let mut views = context.views.clone();
+    while views.changed().await {
+        let state = views.take();
+        let begun = Instant::now();
+        let command = leading_term(&context)
+            .and_then(|term| Some((term, next(&state, &context.agents, &mut turns)?)));
+        drop(state);
+        propose_or_rest(&context, command, begun).await;
     }
 }

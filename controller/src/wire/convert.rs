@@ -11,6 +11,7 @@ mod network;
 pub mod published_name;
 mod reason;
 pub mod restore;
+pub mod room;
 pub mod runway;
 mod scaling_group;
 pub mod site;
@@ -72,6 +73,8 @@ pub fn instance_type(
         bandwidth_mbit_per_second: size.bandwidth_mbit.unwrap_or_default(),
         disk_mib_per_second: limits.mib_per_s,
         nested_virtualization: !size.for_containers && !size.without_nesting,
+        releases_memory: size.releases_memory,
+        devices: size.devices.as_deref().map(room::devices),
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
         retired: state::compute::instance_type::is_retired(state, &size.name),
@@ -226,8 +229,9 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         fence_epoch: node.fence_epoch,
         fenced: node.fenced,
         evictions: used.evictions,
-        // These are not in the state, so the node service adds them.
-        problems: Vec::new(),
+        devices: room::offers(state, node),
+        // The rest is not in the state, so the node service adds it.
+        problems: room::problems(node),
         capabilities: Vec::new(),
         overlay_address: id_or_empty(facts.overlay_address.map(std::net::Ipv4Addr::from)),
     }
@@ -244,6 +248,7 @@ fn quota(quota: &state::Quota) -> v1::Quota {
         addresses: quota.addresses_max(),
         exposed_ports: quota.exposed_ports_max(),
         names: quota.names_max(),
+        devices: quota.devices_max(),
         image_mib: quota.image_mib_max(),
     }
 }

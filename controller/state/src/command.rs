@@ -7,7 +7,6 @@ mod parameters;
 
 pub use envelope::{Envelope, Request};
 pub(crate) use list::When;
-use list::commands;
 use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
@@ -17,10 +16,9 @@ use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
     AccessKeyId, AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId,
     LaunchTemplateId, LoadBalancerId, Nanos, NatGatewayId, NetworkId, NodeId, OperationId,
-    PrefixListId, PrincipalId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId,
-    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId,
+    PrefixListId, PrincipalId, ProjectId, PublishedNameId, RouteTableId, ScalingGroupId,
+    SecurityGroupId, SecurityRuleId, SegmentId, SnapshotId, SshKeyId, SubnetId, VolumeId,
 };
-use nube_types::{PublishedNameId, SegmentId};
 
 pub use self::parameters::*;
 use crate::billing::archive::ArchiveRows;
@@ -38,25 +36,25 @@ use crate::cluster::operator::RevokeOperatorCertificates;
 use crate::cluster::trust::{Ceiling, RemoveNode};
 use crate::cluster::version::RaiseClusterVersion;
 use crate::cluster::{
-    adoption, clock, hash_check, join_token, member, node, operator, roll, trust, version,
+    adoption, backup_schedule, clock, hash_check, join_token, maintenance, member, node, operation,
+    operator, problem, roll, trust, version,
 };
-use crate::cluster::{backup_schedule, maintenance, operation, problem};
 use crate::compute::eviction::{FenceNode, ReplaceInstance};
 use crate::compute::exec::NoteExec;
 use crate::compute::instance::resize::ResizeInstance;
-use crate::compute::{eviction, exec, instance, instance_type, scaling_group};
-use crate::compute::{lab, launch_template, timetable};
+use crate::compute::{
+    eviction, exec, instance, instance_type, lab, launch_template, room, scaling_group, timetable,
+};
 use crate::identity::invitation::{self, InvitationKey, Invite};
 use crate::identity::person::change::ChangePerson;
 use crate::identity::person::login::LogIn;
 use crate::identity::session::{self, Session};
-use crate::identity::{access_key, child, onboarding, principal, project, ssh_key};
-use crate::identity::{class, person};
+use crate::identity::{access_key, child, class, onboarding, person, principal, project, ssh_key};
 use crate::network::exposed_port::{self, ExposePort};
 use crate::network::{
-    address, gateway, load_balancer, network, route_table, security_group, subnet,
+    address, gateway, load_balancer, nat_gateway, network, prefix_list, proxy, published_name,
+    route_table, security_group, segment, subnet, uplink,
 };
-use crate::network::{nat_gateway, prefix_list, proxy, published_name, segment, uplink};
 use crate::site::aws;
 use crate::site::mail::{self, ChangeMail};
 use crate::site::site::{self, RecordOrder};
@@ -68,6 +66,7 @@ use crate::storage::snapshot::CreateSnapshot;
 use crate::storage::upload::NoteUpload;
 use crate::storage::{damage, displaced, image, loss, restore, snapshot, stray, upload, volume};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
+use list::commands;
 
 commands! {
     /// The first entry of a cluster; refused when repeated.
@@ -495,4 +494,6 @@ commands! {
     214 since 4 SetCable(c: segment::wiring::SetCable) => segment::wiring::set_cable, After segment::wiring::note;
     215 since 4 ChangeLab(c: Box<lab::change::ChangeLab>) => lab::change::change, Before lab::change::note;
     216 since 4 ChangeLabSettings { 0 c: lab::settings::Change } => lab::settings::change, After lab::settings::note;
+    217 since 4 ChangeRoom { 0 c: room::grant::Change } => room::grant::change;
+    218 since 4 ChangeDevice { 0 id: NodeId, 1 c: node::device::Change } => node::device::change, After node::device::note;
 }

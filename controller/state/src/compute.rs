@@ -14,6 +14,8 @@
 //!   agent reconnects.
 //! - An *eviction* is the cleanup that the old host owes for a replaced instance (`eviction`).
 //! - A *sleeping* instance is one that its host has suspended. Its state stays `running`.
+//! - *Room* is the vCPUs, memory and devices that a guest needs. Some instances *release* it while
+//!   they are stopped or asleep, and then *wait* for a *grant* (`room`).
 //! - A *lab* is several instances with their segments, which sleep and wake together (`lab`).
 //! - A *step* carries out the plan of a scaling group, which launches and removes its *members*.
 //!
@@ -52,5 +54,6 @@ pub mod isolation;
 pub mod lab;
 pub mod launch_template;
 pub mod placement;
+pub mod room;
 pub mod scaling_group;
 pub mod timetable;

@@ -5,6 +5,7 @@
 mod accounting;
 mod children;
 mod networks;
+mod room;
 mod scaling;
 mod storage;
 
@@ -36,6 +37,7 @@ pub fn broken(state: &State) -> Vec<String> {
 pub fn broken_in_place(state: &State) -> Vec<String> {
     let mut violations = Vec::new();
     capacity(state, &mut violations);
+    room::broken(state, &mut violations);
     placement(state, &mut violations);
     uniqueness(state, &mut violations);
     life(state, &mut violations);

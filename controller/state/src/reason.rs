@@ -61,6 +61,11 @@ reasons! {
     Suspended = "the operator suspended its project",
     ProjectEnded = "it was stopped at its project's end date",
     OutsideHours = "it starts with the next lesson of its class",
+    NoRoomInTime = "no host had room for it in time; start it to wait again",
+    RoomNeeded = "it was stopped, because another server needed its room",
+    TurnOver = "it was stopped at the end of its turn, because another server waited for its device",
+    IdleWithDevice = "it was stopped when it was idle, to free its device",
+    OutsideTimetable = "it is stopped until its next hours",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
     Moved { host, from } = "moved to {host} from {from}",
@@ -80,6 +85,19 @@ impl Reason<'_> {
             self,
             Self::SpendingLimit | Self::Suspended | Self::ProjectEnded | Self::OutsideHours
         )
+    }
+
+    /// Returns whether it says why the cluster has stopped an instance, and so outlasts the shutdown.
+    pub fn explains_stop(self) -> bool {
+        self.is_limit()
+            || matches!(
+                self,
+                Self::NoRoomInTime
+                    | Self::RoomNeeded
+                    | Self::TurnOver
+                    | Self::IdleWithDevice
+                    | Self::OutsideTimetable
+            )
     }
 
     /// The text of an event for a caller who may not see the names of hosts.

@@ -23,7 +23,6 @@ use crate::outcome::{Outcome, Refusal};
 use crate::ring::Rings;
 use crate::storage::volume::mark;
 use crate::table::{Change, Record};
-
 pub use crate::tables::State;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -84,6 +83,10 @@ pub struct Derived {
     pub assistances: OrdSet<(String, ProjectId, String)>,
     /// The instances that a hard limit holds asleep.
     pub held_asleep: OrdSet<InstanceId>,
+    /// The instances that wait for room, in the order in which they get it.
+    pub waiting: OrdSet<crate::compute::room::queue::Place>,
+    /// The instances that hold devices, by the time since which they do.
+    pub device_holders: OrdSet<(TimestampMs, InstanceId)>,
     /// Instances with a deadline, by the start of their state.
     pub transitional: OrdSet<(TimestampMs, InstanceId)>,
     /// Instances by their expiry time.
@@ -139,6 +142,16 @@ impl Derived {
         mark(&mut self.expiring, expiry, is_present);
         let held = instance.is_held_asleep().then_some(id);
         mark(&mut self.held_asleep, held, is_present);
+        mark(&mut self.waiting, instance.place_in_queue(), is_present);
+        let holder = instance
+            .room
+            .as_ref()
+            .filter(|room| !room.devices.is_empty() && instance.keeps_place());
+        mark(
+            &mut self.device_holders,
+            holder.map(|room| (room.granted_at, id)),
+            is_present,
+        );
     }
 
     /// Returns whether `note_instance` adds the same for both. It ignores mere progress.

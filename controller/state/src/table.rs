@@ -331,6 +331,8 @@ mod test {
             disk_limits: None,
             without_nesting: false,
             bandwidth_mbit: None,
+            devices: None,
+            releases_memory: false,
         }
     }
 

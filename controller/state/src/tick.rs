@@ -6,6 +6,7 @@ use nube_types::{NodeId, TimestampMs};
 use crate::billing::overrun;
 use crate::cluster::{join_token, operation};
 use crate::compute::instance;
+use crate::compute::room;
 use crate::identity::project::closure;
 use crate::identity::session;
 use crate::network::network;
@@ -41,6 +42,8 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
     }
     overrun::expire(state);
     instance::lifecycle::advance(state);
+    room::queue::expire(state);
+    room::turn::advance(state);
     operation::advance(state);
     closure::advance(state);
     volume::host::advance(state);

@@ -87,6 +87,12 @@ impl InstanceTypeService for Fake {
 
 #[tonic::async_trait]
 impl NodeService for Fake {
+    async fn offer_device(
+        &self,
+        _: Request<nube_proto::v1::OfferDeviceRequest>,
+    ) -> Result<Response<Node>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn set_node_overcommit(
         &self,
         _: Request<nube_proto::v1::SetNodeOvercommitRequest>,

@@ -168,6 +168,9 @@ fn progress(current: &Instance, goal: InstanceState, generation: u64) -> Step {
     let is_overridden =
         current.generation > generation && current.desired_state() != requested_by(goal);
     let is_gone = matches!(state, InstanceState::Deleting | InstanceState::Deleted);
+    if is_overridden && current.reason_code() == nube_proto::v1::ReasonCode::NoRoom {
+        return fail(format!("`{}`: {}", current.name, current.reason));
+    }
     if goal != InstanceState::Deleted && (is_gone || is_overridden) {
         return fail(format!(
             "`{}`: another request changed its desired state",

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{GetInstanceRequest, Instance};
+use nube_proto::v1::{GetInstanceRequest, Instance, ReasonCode};
 use tonic::Streaming;
 
 use super::Client;
@@ -17,12 +17,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// once.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
+/// Most waits for room end sooner, and are not worth a word.
+const QUIET_WAIT: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub struct Watch<'a> {
     client: &'a Client,
     instance: String,
     stream: Option<Streaming<Instance>>,
     opened_before: bool,
+    /// Why the instance waits for room, until the user has been given that reason.
+    wait: Option<String>,
+    has_explained: bool,
 }
 
 impl<'a> Watch<'a> {
@@ -32,12 +38,38 @@ impl<'a> Watch<'a> {
             instance: instance.to_owned(),
             stream: None,
             opened_before: false,
+            wait: None,
+            has_explained: false,
         }
     }
 
     /// Waits for the next state, which may equal the last one. Fails only if the
     /// instance is unknown or no controller answers any more.
     pub async fn next(&mut self) -> Result<Instance> {
+        let client = self.client;
+        let mut explanation = self.wait.take().filter(|_| !self.has_explained);
+        let had_explanation = explanation.is_some();
+        let instance = {
+            let mut receiving = std::pin::pin!(self.receive());
+            match tokio::time::timeout(QUIET_WAIT, &mut receiving).await {
+                Ok(instance) => instance?,
+                Err(_) => {
+                    explanation
+                        .take()
+                        .into_iter()
+                        .for_each(|text| client.warn(text));
+                    receiving.await?
+                }
+            }
+        };
+        self.has_explained |= had_explanation && explanation.is_none();
+        if instance.reason_code() == ReasonCode::WaitsForRoom {
+            self.wait = Some(format!("`{}`: {}", instance.name, instance.reason));
+        }
+        Ok(instance)
+    }
+
+    async fn receive(&mut self) -> Result<Instance> {
         loop {
             let mut stream = match self.stream.take() {
                 Some(stream) => stream,

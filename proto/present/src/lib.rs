@@ -21,6 +21,7 @@ pub mod qr;
 pub mod quota;
 pub mod quote;
 pub mod resource;
+pub mod room;
 pub mod serial_log;
 pub mod series;
 pub mod sleep;

@@ -16,7 +16,7 @@ pub struct Usage {
     pub text: fn(u64) -> String,
 }
 
-pub fn usage(project: &Project) -> [Usage; 10] {
+pub fn usage(project: &Project) -> Vec<Usage> {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
     let row = |name, used, limit, text: fn(u64) -> String| Usage {
@@ -26,7 +26,7 @@ pub fn usage(project: &Project) -> [Usage; 10] {
         text,
     };
     let count = |count: u64| count.to_string();
-    [
+    let mut rows = vec![
         row("instances", used.instances, limit.instances, count),
         row("vcpus", used.vcpus, limit.vcpus, count),
         row("memory", used.memory_mib, limit.memory_mib, amount_mib),
@@ -42,7 +42,12 @@ pub fn usage(project: &Project) -> [Usage; 10] {
             count,
         ),
         row("names", used.names, limit.names, count),
-    ]
+    ];
+    // Most clusters have no devices.
+    if used.devices > 0 || ![0, UNLIMITED].contains(&limit.devices) {
+        rows.push(row("devices", used.devices, limit.devices, count));
+    }
+    rows
 }
 
 pub fn parse_size(text: &str) -> Result<u64, String> {
@@ -70,12 +75,14 @@ pub fn fields_to_set(before: &nube_proto::v1::Quota, after: &nube_proto::v1::Quo
             quota.image_mib,
             quota.exposed_ports,
             quota.names,
+            quota.devices,
         ]
     };
     let mut limits = ambiguous(before).into_iter().zip(ambiguous(after));
     let all = "instances vcpus memory_mib disk_mib ssh_keys images addresses image_mib exposed_ports names";
+    let devices = (before.devices != after.devices).then_some("devices");
     match limits.any(|(before, after)| before > 0 && after == 0) {
-        true => all.split(' ').map(str::to_owned).collect(),
+        true => all.split(' ').chain(devices).map(str::to_owned).collect(),
         false => Vec::new(),
     }
 }

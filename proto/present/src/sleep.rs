@@ -93,6 +93,19 @@ pub(crate) fn describe(fields: Fields, instance: &Instance) -> Fields {
         return fields;
     };
     let policy = sleep.policy.clone().unwrap_or_default();
+    if instance
+        .room
+        .as_ref()
+        .is_some_and(|room| room.devices.is_some())
+    {
+        let stop = policy
+            .after_seconds
+            .map(|seconds| format!("; it is stopped after {} idle", span(seconds)));
+        return fields.with(
+            "sleeps",
+            format!("never, because it has a device{}", stop.unwrap_or_default()),
+        );
+    }
     let cpu = policy.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT);
     let sleeps = policy
         .after_seconds

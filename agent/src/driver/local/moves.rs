@@ -15,6 +15,7 @@ use crate::driver::storage::{MoveSpec, Storage};
 use crate::error::{DriverError, fault};
 use crate::guest::GuestSpec;
 use crate::runtime::qemu::Offer;
+use crate::runtime::qemu::save;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
 use crate::sleep::Cause;
@@ -36,9 +37,13 @@ impl LocalDriver {
     fn paths(&self, move_spec: &MoveSpec) -> Vec<PathBuf> {
         let guest = move_spec.guest.as_ref();
         let variables = guest.map(|spec| self.host.directory(spec.instance).uefi_variables());
+        let memory = guest
+            .filter(|_| move_spec.is_asleep)
+            .map(|spec| save::memory_file(&self.host.directory(spec.instance)));
         variables
             .into_iter()
             .chain(self.moved_disks(move_spec))
+            .chain(memory)
             .collect()
     }
 
@@ -70,7 +75,10 @@ impl LocalDriver {
         progress: &Arc<Progress>,
     ) -> Result<(), DriverError> {
         let _awake = self
-            .hold_any(move_spec.instance, Cause::Work("a move"))
+            .hold_any(
+                move_spec.instance.filter(|_| !move_spec.is_asleep),
+                Cause::Work("a move"),
+            )
             .await?;
         let target =
             Target::new(move_spec.id, move_spec.target, &move_spec.key).map_err(fault(STEP))?;
@@ -204,7 +212,15 @@ impl LocalDriver {
             return Ok(None);
         };
         let instance = record.spec.instance;
-        let slot = self.slot(instance).await;
+        let mut slot = self.slot(instance).await;
+        if move_spec.is_asleep && record.is_incoming {
+            let directory = self.host.directory(instance);
+            let mut saved =
+                save::Saved::read(&directory).map_err(|error| DriverError::host(STEP, error))?;
+            saved.follow_move(&move_spec.volumes);
+            saved.write(&directory).map_err(fault(STEP))?;
+            self.recover_run(&mut slot, &record, &[]).await?;
+        }
         if std::mem::take(&mut record.is_incoming) {
             nube_failpoint::reach("move-finishing");
             if let Some(live) = slot.running() {
@@ -216,8 +232,12 @@ impl LocalDriver {
                 .write(&record)
                 .map_err(fault(STEP))?;
         }
-        Ok(Some(match slot.running() {
-            Some(live) => Recovered::Running(Box::new(record.spec), live.run.clone()),
+        let run = slot
+            .running()
+            .map(|live| live.run.clone())
+            .or_else(|| slot.continues.clone());
+        Ok(Some(match run {
+            Some(run) => Recovered::Running(Box::new(record.spec), run),
             None => Recovered::Prepared(Box::new(record.spec)),
         }))
     }

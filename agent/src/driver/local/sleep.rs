@@ -9,6 +9,7 @@
 //! awake, the saved memory is void.
 
 mod fall;
+pub(super) mod luggage;
 mod wake;
 
 use std::collections::BTreeMap;
@@ -177,15 +178,11 @@ impl SleepTask<'_> {
         }
     }
 
-    /// Answers a request for the state that the instance is already in, and writes a dirty journal.
+    /// Makes the entries that need no change of the instance's state, and writes a dirty journal.
     async fn settle(&self) {
         self.status.send_if_modified(|status| {
-            let is_asleep = status.journal.last.is_asleep;
-            if status.journal.request() == Some(is_asleep) {
-                status.journal.answer(is_asleep, now_ms(), |_| {});
-                status.note(Cause::Owner("a request"));
-                status.is_dirty = true;
-            }
+            status.answer_fulfilled_request();
+            status.settle_room();
             false
         });
         let is_dirty = self.status.borrow().is_dirty;
@@ -316,10 +313,16 @@ impl LocalDriver {
     pub(super) fn reserve(&self, spec: &GuestSpec) -> io::Result<()> {
         let mut reservations = lock(&self.reserved_mib);
         let mib = spec.memory_mib;
+        let has_released = |id: &InstanceId| {
+            self.sleepers
+                .get(*id)
+                .is_some_and(|sleeper| sleeper.borrow().journal.orders.without_room)
+        };
+        let held = reservations.iter().filter(|(id, _)| !has_released(id));
         let free_mib = self
             .memory_mib
             .load(Ordering::Relaxed)
-            .saturating_sub(reservations.values().sum());
+            .saturating_sub(held.map(|(_, mib)| mib).sum());
         let lacks_memory = mib > free_mib && !reservations.contains_key(&spec.instance);
         if lacks_memory && self.sleepers.get(spec.instance).is_some() {
             return Err(io::Error::other(format!(
@@ -396,8 +399,7 @@ impl LocalDriver {
             .and_then(|bytes| bytes.try_into().ok());
         task.status.send_modify(|status| {
             status.journal.orders.key = key;
-            // The leader may have a later entry that was never written.
-            status.journal.add(now_ms(), |_| {});
+            status.journal.resume(now_ms());
             status.is_suspended = status.journal.last.is_asleep;
         });
         if task.is_asleep() && is_vm(&record.spec) {

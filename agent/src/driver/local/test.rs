@@ -18,8 +18,7 @@ use crate::host::{namespace, uid};
 use crate::network::scratch::Scratch;
 use crate::network::tenant;
 use crate::runtime::qemu::boot_snapshot::CGROUP as BUILDER;
-use crate::sandbox::record::Directory;
-use crate::sandbox::record::Record;
+use crate::sandbox::record::{Directory, Record};
 use crate::sandbox::watch::GuestExit;
 use crate::sandbox::{Fence, socket};
 
@@ -162,6 +161,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         tpm: None,
         windows: None,
         wiring: crate::guest::Wiring::default(),
+        pci_devices: Vec::new(),
     }
 }
 

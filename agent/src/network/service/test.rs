@@ -63,6 +63,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         tpm: None,
         windows: None,
         wiring: crate::guest::Wiring::default(),
+        pci_devices: Vec::new(),
     }
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         tpm: None,
         windows: None,
         wiring: crate::guest::Wiring::default(),
+        pci_devices: Vec::new(),
     }
 }
 

@@ -110,6 +110,7 @@ pub async fn assemble(
         view: View::Host,
         fencer: host.config.fencer(spec)?,
         open_files: crate::sandbox::spawn::OPEN_FILES,
+        passthrough: None,
     };
     Ok((
         (launch, buffer),

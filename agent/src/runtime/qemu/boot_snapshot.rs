@@ -43,7 +43,9 @@ use rustix::fs::{MemfdFlags, OFlags, SealFlags};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
+pub(crate) use self::builder::{CGROUP, SnapshotBuilder};
 use self::ids::Mark;
+pub(crate) use self::resume::is_unfinished;
 use super::command_line::{self, Chain, Descriptors};
 use crate::guest::seed::{ENTROPY, SeedFiles};
 use crate::guest::{GuestSpec, PortSpec};
@@ -52,9 +54,6 @@ use crate::host::fingerprint::processor;
 use crate::host::lock;
 use crate::sandbox::Settings;
 use crate::sandbox::record::Record;
-
-pub(crate) use self::builder::{CGROUP, SnapshotBuilder};
-pub(crate) use self::resume::is_unfinished;
 
 /// Raise it when guests or the agent build or resume snapshots differently. That invalidates older
 /// snapshots.
@@ -256,6 +255,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         disk_limits: None,
         without_nesting: spec.without_nesting,
         login: crate::guest::keys::Login::default(),
+        pci_devices: Vec::new(),
     }
 }
 
@@ -307,6 +307,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         cpu: StartMode::Boot.cpu(config),
         qemu_version: config.qemu_version.clone(),
         has_snapshot_memory: true,
+        host_devices: super::command_line::HostDevices::default(),
     };
     let spec = anonymous(spec, InstanceId(0));
     let arguments = command_line::arguments(&spec, accelerator, &placeholders).ok()?;

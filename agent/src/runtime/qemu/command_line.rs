@@ -9,6 +9,7 @@
 
 mod devices;
 mod line;
+mod passthrough;
 mod peripherals;
 
 use std::ffi::OsString;
@@ -24,6 +25,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::devices::{is_seed_writable, network_queues, volume as volume_device};
 use self::line::Line;
+pub(super) use self::passthrough::HostDevices;
 use super::volume;
 use crate::guest::{DiskFormat, GuestSpec};
 use crate::host::accelerator::Accelerator;
@@ -107,6 +109,7 @@ pub struct Descriptors {
     pub rescue: Option<Chain>,
     /// The control channel of `swtpm`.
     pub tpm: Option<RawFd>,
+    pub host_devices: HostDevices,
 }
 
 /// A file that the guest writes to.
@@ -170,6 +173,7 @@ pub fn arguments(
     }
     devices::add(&mut line, spec, descriptors);
     peripherals::add(&mut line, spec, descriptors);
+    passthrough::add(&mut line, &descriptors.host_devices, accelerator);
     if let Some(number) = descriptors.ignition {
         let file = inherited(number);
         line.pair("-fw_cfg", format!("name=opt/com.coreos/config,file={file}"));

@@ -66,6 +66,7 @@ impl Copier {
             sockets: disks.sockets,
             fencer: None,
             open_files: crate::sandbox::spawn::OPEN_FILES,
+            passthrough: None,
         };
         let process = Child::start(launch, 0, "disk-copy").map_err(fault)?;
         let handshake = Qmp::handshake(UnixStream::from_std(ours).map_err(fault)?);

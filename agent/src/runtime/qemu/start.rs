@@ -12,6 +12,7 @@ use nube_types::hardware::{Clock, NetworkCard};
 use super::boot_snapshot::{BootSnapshot, StartMode};
 use super::command_line::{self, Descriptors};
 use super::migrate::Machine;
+use super::passthrough;
 use super::{Qemu, cd, tpm};
 use crate::error::{DriverError, fault};
 use crate::guest::{GuestSpec, seed};
@@ -198,6 +199,9 @@ impl Qemu {
             tap,
             segment_taps,
             tpm,
+            cards: passthrough::take(host, record)
+                .await
+                .map_err(fault("take device"))?,
         };
         let mut launch = machine(
             &host.config,
@@ -264,6 +268,7 @@ pub(super) struct OpenDevices {
     pub tap: Vec<OwnedFd>,
     pub segment_taps: Vec<OwnedFd>,
     pub tpm: Option<OwnedFd>,
+    pub cards: Vec<crate::host::pci::Card>,
 }
 
 /// Opens everything that QEMU inherits, and builds its command line. Also returns the buffer for
@@ -281,6 +286,7 @@ pub(super) fn machine(
     check_host(spec, config, accelerator)?;
     let mut inherited = Inherited::default();
     let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
+    let passthrough = passthrough::for_sandbox(&devices.cards, spec.memory_mib);
     let opened = (devices, serial_log);
     let descriptors = descriptors(
         config,
@@ -307,6 +313,7 @@ pub(super) fn machine(
         group,
         view,
         sockets: None,
+        passthrough,
         fencer: config.fencer(spec)?,
     };
     Ok((launch, buffer))
@@ -370,6 +377,7 @@ fn descriptors(
         discs: inherited.discs(record).map_err(fault("open CD"))?,
         rescue: inherited.rescue(record, &directory.rescue_overlay())?,
         tpm: devices.tpm.map(|file| inherited.add(file)),
+        host_devices: passthrough::for_command_line(&devices.cards),
     })
 }
 

@@ -59,6 +59,7 @@ pub async fn start(host: &Host, record: &Record, tpm: &Tpm, lock: Lock) -> io::R
         view: View::ProgramAndState,
         sockets: Some(directory.tpm()),
         fencer: None,
+        passthrough: None,
     };
     host::blocking(move || spawn::launch(launch, spawn::exec).map(|_| drop(lock))).await?;
     Ok(ours.into())

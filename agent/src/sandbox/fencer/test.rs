@@ -90,6 +90,7 @@ fn try_start(deadline: &Deadline) -> std::io::Result<u32> {
                 deadline: file.into(),
             }),
             open_files: crate::sandbox::spawn::OPEN_FILES,
+            passthrough: None,
         },
         crate::sandbox::spawn::exec,
     );
@@ -276,6 +277,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
                 deadline: file.into(),
             }),
             open_files: crate::sandbox::spawn::OPEN_FILES,
+            passthrough: None,
         },
         crate::sandbox::spawn::exec,
     );
@@ -307,6 +309,7 @@ fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
                 deadline: file.into(),
             }),
             open_files: crate::sandbox::spawn::OPEN_FILES,
+            passthrough: None,
         },
         crate::sandbox::spawn::exec,
     );

@@ -7,8 +7,8 @@ use nube_client::error::{Error, Result};
 use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
-    NodeCeiling, RemoveNodeRequest, SetNodeCeilingRequest, SetNodeLabelsRequest,
-    SetNodeOvercommitRequest,
+    NodeCeiling, OfferDeviceRequest, RemoveNodeRequest, SetNodeCeilingRequest,
+    SetNodeLabelsRequest, SetNodeOvercommitRequest,
 };
 
 use self::args::Node as Verb;
@@ -65,9 +65,39 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             client.call("overcommit", request).await?
         }
+        Verb::Devices { node } => return print_devices(app, &get(&client, node).await?),
+        Verb::Offer {
+            node,
+            address,
+            name,
+        } => return offer(app, &client, node, address, name).await,
+        Verb::Withdraw { node, address } => {
+            return offer(app, &client, node, address, String::new()).await;
+        }
         Verb::Label { node, labels } => label(&client, node, labels).await?,
     };
     app.output.details(&node)
+}
+
+fn print_devices(app: &App, node: &Node) -> Result<()> {
+    app.output.list(node, &node.devices)
+}
+
+/// An empty `name` withdraws the device.
+async fn offer(
+    app: &App,
+    client: &Client,
+    node: String,
+    address: String,
+    name: String,
+) -> Result<()> {
+    let request = OfferDeviceRequest {
+        request_id: client.request_id(),
+        node,
+        address,
+        name,
+    };
+    print_devices(app, &client.call("offer device", request).await?)
 }
 
 impl From<args::Ceiling> for NodeCeiling {

@@ -40,6 +40,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 disk_iops: args.disk_iops.unwrap_or_default(),
                 disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),
                 nested_virtualization: args.nested_virtualization,
+                releases_memory: args.release_memory,
+                devices: args.device.map(|name| nube_proto::v1::TypeDevices {
+                    name,
+                    count: args.device_count.unwrap_or(1),
+                    turn_seconds: args.turn.unwrap_or_default(),
+                    idle_stop_seconds: args.stop_when_idle.unwrap_or_default(),
+                }),
             };
             client.call("create type", request).await?
         }

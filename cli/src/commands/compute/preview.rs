@@ -85,6 +85,7 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, comman
         .with("", format!("{month} {currency} per month of 730 hours"))
         .with("backups", backups.unwrap_or_default())
         .with("funds", runway.unwrap_or_default())
+        .with("room", &preview.room_note)
         .with("revision", at)
         .with_if(policy == HostFailurePolicy::Replace, "if lost", replaced)
         .with_if(
@@ -193,6 +194,7 @@ mod test {
             time_ms: 1_790_000_000_000,
             runway: None,
             backup_schedule: None,
+            room_note: String::new(),
         }
     }
 

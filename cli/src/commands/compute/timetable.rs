@@ -25,6 +25,17 @@ pub struct Week {
 }
 
 impl Week {
+    /// The default of `--lead`.
+    const LEAD_SECONDS: u32 = 5 * 60;
+
+    pub fn new(lessons: String, zone: Option<String>, lead: Option<u32>) -> Self {
+        Self {
+            lessons: vec![lessons],
+            zone,
+            lead: lead.unwrap_or(Self::LEAD_SECONDS),
+        }
+    }
+
     pub fn message(self, binding: bool) -> Result<Timetable> {
         let zone = self
             .zone

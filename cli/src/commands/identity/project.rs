@@ -239,6 +239,7 @@ impl Flags {
             self.addresses,
             self.exposed_ports,
             self.names,
+            self.devices,
         ];
         limits.iter().all(Option::is_none)
     }
@@ -265,6 +266,7 @@ impl Flags {
             images: pick(self.images, |quota| quota.images)?,
             exposed_ports: pick(self.exposed_ports, |quota| quota.exposed_ports).unwrap_or(0),
             names: pick(self.names, |quota| quota.names).unwrap_or(0),
+            devices: pick(self.devices, |quota| quota.devices).unwrap_or(0),
             addresses: self
                 .addresses
                 .or(current.map(|quota| quota.addresses))
@@ -302,6 +304,7 @@ mod test {
                 image_mib: 20_480,
                 exposed_ports: 0,
                 names: 0,
+                devices: 0,
             }),
             used: Some(Quota {
                 instances: 10,
@@ -314,6 +317,7 @@ mod test {
                 image_mib: 61,
                 exposed_ports: 0,
                 names: 0,
+                devices: 0,
             }),
             created_at_ms: 1_790_000_000_000,
             revision: 42,
@@ -337,6 +341,7 @@ mod test {
             image_mib: UNLIMITED,
             exposed_ports: 0,
             names: 0,
+            devices: 0,
         });
         let all = [free.clone(), sample("web")];
         let text = list(Style::default(), &all) + "\n" + &details(&all[1]);

@@ -27,11 +27,22 @@ impl Service {
 
     fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
         let health = self.context.agents.health(node.facts.id);
-        v1::Node {
-            problems: health.problems,
-            capabilities: health.capabilities,
-            ..convert::node(state, node)
+        let mut message = convert::node(state, node);
+        message.problems.extend(health.problems);
+        message.capabilities = health.capabilities;
+        for reported in health.pci_devices.unwrap_or_default() {
+            let is_same = |offered: &&mut v1::PciDevice| {
+                offered.address == reported.address && offered.model == reported.model
+            };
+            match message.devices.iter_mut().find(is_same) {
+                Some(offered) => offered.description = reported.description,
+                None => message.devices.push(reported),
+            }
         }
+        message
+            .devices
+            .sort_by(|one, other| one.address.cmp(&other.address));
+        message
     }
 
     async fn set_drained(
@@ -89,6 +100,13 @@ impl NodeService for Service {
             Ok(Command::SetNodeOvercommit(id, percent))
         };
         let done = mutate(&self.context, &change, &permit, set).await?;
+        self.show(&done.state, &change.node)
+    }
+
+    async fn offer_device(&self, request: Request<v1::OfferDeviceRequest>) -> Reply<v1::Node> {
+        let (permit, change) = mutate::take(request)?;
+        let offer = |state: &State| super::device::command(&self.context, state, &change);
+        let done = mutate(&self.context, &change, &permit, offer).await?;
         self.show(&done.state, &change.node)
     }
 

@@ -210,6 +210,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         host_owes_cleanup: _,
         restored: _,
         queued_since: _,
+        room: _,
         revision: _,
     } = source;
     v1::LaunchInstancesRequest {

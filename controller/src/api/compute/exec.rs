@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::serial::deleted;
-use super::stream::{check_no_exam, find, open};
+use super::stream::{check_no_exam, find_awake, open};
 use crate::api::mutate;
 use crate::auth::Caller;
 use crate::context::SharedContext;
@@ -59,7 +59,7 @@ pub async fn exec(
     let Some(ClientMessage::Open(wanted)) = first else {
         return Err(status::invalid("open", "required in the first message"));
     };
-    let instance = find(context, caller.project, &wanted.instance).await?;
+    let instance = find_awake(context, caller.project, &wanted.instance).await?;
     require_running(&instance)?;
     let kind = convert::kind(&context.views.now(), &instance);
     let opened = v1::ExecOpened {

@@ -282,6 +282,7 @@ impl InstanceService for Service {
         };
         let state = mutate(&self.context, &change, &permit, set).await?.state;
         let instance = resolve::by_id(&state, find(&state)?)?;
+        warning::if_stopped_instead_of_sleep(instance, change.timetable.is_some());
         Ok(Response::new(convert::instance(
             &state,
             instance,
@@ -350,6 +351,9 @@ impl InstanceService for Service {
         let command =
             |state: &State| update::command(&self.context, state, permit.project, &change);
         let done = mutate(&self.context, &change, &permit, command).await?;
+        if let Ok(instance) = resolve::instance(&done.state, permit.project, &change.instance) {
+            warning::if_stopped_instead_of_sleep(instance, change.sleep_policy.is_some());
+        }
         changed(&done, &permit)
     }
 

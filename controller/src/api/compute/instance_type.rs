@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 
 use nube_proto::v1;
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
+use nube_state::cluster::node::device;
 use nube_state::cluster::version;
 use nube_state::compute::instance_type;
-use nube_state::compute::instance_type::DiskLimits;
+use nube_state::compute::instance_type::{Devices, DiskLimits};
 use nube_state::{Command, InstanceType, Kind, State};
 use nube_types::limits::NAME_BYTES_MAX;
 use nube_types::{Mib, ProjectId};
 use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, mutate};
+use crate::api::warning;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
 
@@ -23,6 +25,31 @@ pub struct Service {
 fn name(text: &str) -> Result<String, Status> {
     let name = field::printable("name", text, nube_billing::price::RESOURCE_BYTES_MAX)?;
     Ok(field::instance_type(&name))
+}
+
+fn devices(requested: &v1::TypeDevices) -> Result<Devices, Status> {
+    Ok(Devices {
+        name: field::host_name("device", &requested.name)?,
+        count: requested.count.max(1),
+        turn_s: Some(requested.turn_seconds).filter(|seconds| *seconds > 0),
+        idle_s: Some(requested.idle_stop_seconds).filter(|seconds| *seconds > 0),
+    })
+}
+
+/// Warns of a type that no host has the devices for, as after a typing error.
+fn warn_unless_offered(state: &State, size: &InstanceType) {
+    let Some(need) = size.devices.as_deref() else {
+        return;
+    };
+    if !state
+        .hosts()
+        .any(|host| device::named(host, need.name.as_str()).count() >= need.count as usize)
+    {
+        warning::add(format!(
+            "no host offers {} `{}` yet; see `cloudctl node offer`",
+            need.count, need.name
+        ));
+    }
 }
 
 fn show(state: &State, project: ProjectId, name: &String) -> Reply<v1::InstanceType> {
@@ -84,6 +111,13 @@ impl InstanceTypeService for Service {
             disk_limits: Some(limits).filter(|limits| *limits != DiskLimits::default()),
             bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|mbit| *mbit > 0),
             without_nesting: false,
+            releases_memory: change.releases_memory || change.devices.is_some(),
+            devices: change
+                .devices
+                .as_ref()
+                .map(devices)
+                .transpose()?
+                .map(Box::new),
             name: name(&change.name)?,
             vcpus: change.vcpus,
             memory: Mib(change.memory_mib),
@@ -109,6 +143,7 @@ impl InstanceTypeService for Service {
             Ok(Command::CreateInstanceType(size, price))
         };
         let done = mutate(&self.context, &change, &permit, create).await?;
+        warn_unless_offered(&done.state, &size);
         show(&done.state, permit.project, &size.name)
     }
 

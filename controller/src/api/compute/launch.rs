@@ -7,6 +7,7 @@ use nube_scheduler::{Accelerator, Driver, Isolation, Strategy};
 use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::compute::instance::resize;
 use nube_state::compute::instance_type;
+use nube_state::compute::room;
 use nube_state::identity::child::limits;
 use nube_state::identity::{project, ssh_key};
 use nube_state::{
@@ -28,6 +29,7 @@ use crate::wire::{field, status};
 mod devices;
 mod kind;
 mod port;
+mod room_note;
 mod schedule;
 mod volumes;
 
@@ -35,6 +37,7 @@ use crate::auth::Caller;
 use crate::auth::secret;
 use crate::context::Context;
 pub use kind::image;
+pub use room_note::room_note;
 pub use schedule::{check_room_for_all, place, place_near};
 
 /// A launch request that has passed validation.
@@ -49,6 +52,8 @@ pub struct ValidatedLaunch {
     user_data_sealed: Vec<u8>,
     labels: Labels,
     placement: nube_scheduler::Request,
+    /// What each instance takes while it runs, if it releases its room and so may wait for it.
+    pub running_size: Option<room::Size>,
     /// The only host to consider.
     node: Option<NodeId>,
     pub(crate) volumes: volumes::Volumes,
@@ -180,6 +185,11 @@ pub fn check(
     options.devices = (devices != image.devices()).then_some(devices);
     size.disk = options.disk.unwrap_or(size.disk);
     let mut placement = wanted_placement(request, &size, devices::driver(image, devices))?;
+    let running_size = room::is_released(state, project, &size)
+        .then(|| room::size_of(&size, !size.for_containers));
+    if let Some(running) = running_size {
+        (placement.vcpus, placement.memory, placement.disk) = running;
+    }
     placement.disk = crate::placement::with_image(state, image.id, placement.disk);
     placement.disk.0 += volumes.unplaced.0;
     if let Some(project) = state.projects.get(&project) {
@@ -205,6 +215,7 @@ pub fn check(
         user_data_sealed,
         labels,
         placement,
+        running_size,
         node,
         volumes,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
@@ -256,6 +267,7 @@ fn options(
         published_port: port::published(request)?,
         publishes_with_login: request.publish_with_login,
         is_confined: request.without_way_out,
+        awaits_lesson: false,
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
 }

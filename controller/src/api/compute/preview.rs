@@ -67,6 +67,7 @@ pub async fn preview(
         runway: None,
         instance_type: validated.size.name.clone(),
         backup_schedule: None,
+        room_note: launch::room_note(&validated, placed.must_wait),
     };
     if preview.refusal.is_empty() {
         // Finds errors that only `apply` detects, such as a name or address in use.

@@ -108,7 +108,7 @@ pub(crate) async fn requested_instance(
 ) -> Result<Instance, Status> {
     match client.message().await?.and_then(|request| request.message) {
         Some(v1::console_request::Message::Open(open)) => {
-            find(context, project, &open.instance).await
+            super::stream::find_awake(context, project, &open.instance).await
         }
         _ => Err(status::invalid("open", "required in the first message")),
     }

@@ -2,17 +2,18 @@
 //! connect to this controller. Tunnels are here, and the serial port is in `serial`.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use nube_proto::agent::v1::StreamTraffic;
-use nube_proto::agent::v1::TunnelTarget;
 use nube_proto::agent::v1::open_stream::Kind;
+use nube_proto::agent::v1::{StreamTraffic, TunnelTarget};
 use nube_proto::v1;
-use nube_state::State;
+use nube_state::cluster::operation::moves;
 use nube_state::cluster::version;
 use nube_state::compute::instance::admission::{self, Action};
-use nube_state::{Instance, InstanceState};
+use nube_state::compute::instance::sleep;
+use nube_state::compute::room::queue;
+use nube_state::{Command, Instance, InstanceState, Outcome, State};
 use nube_types::ProjectId;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
@@ -21,11 +22,16 @@ use crate::api::resolve;
 use crate::auth::Caller;
 use crate::context::{Context, SharedContext};
 use crate::sessions::attach::{Attached, Down, FromGuest};
+use crate::wire::convert;
 use crate::wire::status;
 use crate::wire::stream::BoxStream;
 
 const WAIT_MS_MAX: u32 = 10 * 60 * 1000;
 const SSH_PORT: u32 = 22;
+/// A connection waits this long for its VM's turn in the queue, as while another VM is being saved.
+const QUEUE_PATIENCE: Duration = Duration::from_secs(5);
+/// It waits this long for a VM that has its room, and is moving or waking.
+const WAKE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Finds an instance on a linearizable view. One that is being deleted counts as not found.
 pub(crate) async fn find(
@@ -42,6 +48,65 @@ pub(crate) async fn find(
         return Err(status::not_found("instance", reference));
     }
     Ok(instance.clone())
+}
+
+/// Like [`find`], for a connection that wakes the instance. A VM that has released its room may wake on
+/// another host, so this wakes it first.
+pub(crate) async fn find_awake(
+    context: &Context,
+    project: ProjectId,
+    reference: &str,
+) -> Result<Instance, Status> {
+    let instance = find(context, project, reference).await?;
+    if !instance.sleeps_without_room() {
+        return Ok(instance);
+    }
+    admission::check(&context.views.now(), &instance, Action::Connect)
+        .map_err(|refusal| status::from_refusal(&refusal))?;
+    let id = instance.id;
+    let by = (format!("controller/{}", context.config.id), None);
+    let wake = Command::RequestSleep(project, id, sleep::Request::Wake);
+    let committed = context
+        .proposer
+        .submit(by, None, wake)
+        .await
+        .map_err(|error| error.status())?;
+    if let Outcome::Refused(refusal) = committed.outcome {
+        return Err(status::from_refusal(&refusal));
+    }
+
+    let begun = Instant::now();
+    let mut views = context.views.clone();
+    loop {
+        let state = views.take();
+        let instance = state
+            .instances
+            .get(&id)
+            .ok_or_else(|| status::not_found("instance", reference))?;
+        let is_moving = moves::of_instance(&state, id).is_some();
+        if !instance.wants_to_wake() && !is_moving {
+            return Ok(instance.clone());
+        }
+        let is_queued = instance.wait().is_some() && !is_moving;
+        if begun.elapsed()
+            > if is_queued {
+                QUEUE_PATIENCE
+            } else {
+                WAKE_PATIENCE
+            }
+        {
+            let why =
+                convert::room::why_waiting(&state, instance, queue::ahead_of(&state, instance));
+            let text = format!(
+                "`{}` is asleep, and {why}; connect again when it is awake",
+                instance.name
+            );
+            return Err(status::precondition("WAITS_FOR_ROOM", text));
+        }
+        drop(state);
+        // Each tick changes the view, so the wait ends in time unless this controller is cut off.
+        drop(tokio::time::timeout(QUEUE_PATIENCE, views.changed()).await);
+    }
 }
 
 /// Opens a stream to the instance's host, which is metered if `kind` calls for it.
@@ -111,8 +176,11 @@ pub async fn tunnel(
     if open_request.wait_ms > WAIT_MS_MAX {
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
-    let instance = find(context, caller.project, &open_request.instance).await?;
     check_no_exam(&context.views.now(), &caller)?;
+    let instance = match open_request.knock {
+        true => find(context, caller.project, &open_request.instance).await?,
+        false => find_awake(context, caller.project, &open_request.instance).await?,
+    };
     let wait_ms = open_request.wait_ms;
     let probe = open_request.knock;
     let half_close = open_request.half_close;

@@ -34,12 +34,16 @@ fn quota(quota: &v1::Quota) -> Quota {
         image_mib: (quota.image_mib != 0).then_some(quota.image_mib),
         exposed_ports: None,
         names: None,
+        devices: None,
     };
     // The default is stored as `None`, so that it does not need a newer cluster version.
     stored.exposed_ports =
         Some(quota.exposed_ports).filter(|ports| ![0, stored.exposed_ports_max()].contains(ports));
     stored.names = Some(quota.names).filter(|names| ![0, stored.names_max()].contains(names));
-    stored
+    match quota.devices {
+        0 => stored,
+        limit => stored.with_devices(limit),
+    }
 }
 
 /// Returns `current` with these fields of `requested`.
@@ -60,6 +64,7 @@ fn with_fields(
             "image_mib" => current.image_mib = Some(requested.image_mib),
             "exposed_ports" => current.exposed_ports = Some(requested.exposed_ports),
             "names" => current.names = Some(requested.names),
+            "devices" => current = current.with_devices(requested.devices),
             other => {
                 let known = Quota::RESOURCES.join(", ");
                 let rule = format!("`{:.40}` is no quota; use {known}", other.escape_debug());
@@ -218,6 +223,9 @@ impl ProjectService for Service {
             }
             if [0, project.quota.names_max()].contains(&requested.names) {
                 wanted.names = project.quota.names;
+            }
+            if [0, project.quota.devices_max()].contains(&requested.devices) {
+                wanted.devices = project.quota.devices;
             }
             // A child's limit can be zero, which a client sends back and does not mean as the default.
             let keep_zero = |current: Option<u64>| current.filter(|limit| *limit == 0);

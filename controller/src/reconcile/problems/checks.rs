@@ -18,6 +18,7 @@ use rustls::pki_types::pem::PemObject;
 use super::{Findings, data};
 use crate::context::Context;
 use crate::loops;
+use crate::placement::lessons::{self, Reservations};
 use crate::wire::convert;
 
 /// Runs all checks, and returns the problems of the cluster and of each project.
@@ -38,6 +39,7 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
         heartbeat_error,
     ));
     checks.extend(proxy_checks(state));
+    checks.extend(lesson_check(state));
     checks.extend(
         loops::failing().iter().map(|(name, failures)| {
             upkeep::failing_loop(name, failures.count, &failures.last_cause)
@@ -112,11 +114,17 @@ fn is_on_silent_host(state: &State, instance: &Instance) -> bool {
 /// object to, because a cluster may have very many.
 fn load(context: &Context, state: &State) -> Load {
     let with_problems = |host: &nube_state::Node| v1::Node {
-        problems: context.agents.health(host.facts.id).problems,
+        problems: [
+            context.agents.health(host.facts.id).problems,
+            convert::room::problems(host),
+        ]
+        .concat(),
         ..convert::node(state, host)
     };
     let is_suspect = |instance: &&Instance| match instance.state {
-        InstanceState::Running => instance.is_paused() || is_on_silent_host(state, instance),
+        InstanceState::Running => {
+            instance.is_paused() || instance.wait().is_some() || is_on_silent_host(state, instance)
+        }
         InstanceState::Stopped | InstanceState::Deleted => false,
         _ => true,
     };
@@ -292,4 +300,17 @@ fn proxy_checks(state: &State) -> Vec<Check> {
         .into_iter()
         .chain(wildcard)
         .collect()
+}
+
+/// Warns of a lesson that has lost its room, as when a host was removed.
+fn lesson_check(state: &State) -> Option<Check> {
+    let shortfall = lessons::exist(state).then(|| Reservations::of(state).shortfall())??;
+    let names = shortfall
+        .classes
+        .iter()
+        .map(|(parent, name)| format!("{}/{name}", project_name(state, *parent)));
+    Some(load::lessons_without_room(
+        shortfall.servers,
+        &Vec::from_iter(names),
+    ))
 }

@@ -95,6 +95,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     super::lab::fill_wiring(state, instance, &mut message);
     fill_media(state, instance, &mut message);
     fill_lifetime(state, instance, &mut message);
+    super::room::fill_room(state, instance, &mut message);
     message
 }
 
@@ -131,6 +132,10 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                 Reason::ProjectEnded.to_string()
             } else if budget::in_force(state, instance.project) >= Some(budget::Action::Refuse) {
                 Reason::SpendingLimit.to_string()
+            } else if reason == Reason::OutsideHours
+                && !state::compute::room::is_in_lesson(state, instance)
+            {
+                instance.reason.clone()
             } else {
                 format!("its project may run instances again; `cloudctl start {name}` starts it")
             }

@@ -21,7 +21,10 @@ pub fn code(reason: Reason<'_>) -> ReasonCode {
         Reason::SpendingLimit | Reason::Suspended | Reason::ProjectEnded => {
             ReasonCode::SpendingLimit
         }
-        Reason::OutsideHours => ReasonCode::OutsideHours,
+        Reason::OutsideHours | Reason::OutsideTimetable => ReasonCode::OutsideHours,
+        Reason::NoRoomInTime | Reason::RoomNeeded | Reason::TurnOver | Reason::IdleWithDevice => {
+            ReasonCode::NoRoom
+        }
         Reason::Placed { .. } => ReasonCode::Placed,
         Reason::Replaced { .. } => ReasonCode::Replaced,
         Reason::Moved { .. } => ReasonCode::Moved,

@@ -87,6 +87,9 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     if !follows_reports(state, instance) {
         return;
     }
+    if instance.awaits_start() && instance.is_asleep() {
+        return observe_no_guest(state, instance, observed);
+    }
     // If a guest is executing, it is billed for up to this long from now.
     let duration_ms = match (observed.state, observed.stage) {
         (Is::Starting, Stage::Continued) => RESUME_MS,

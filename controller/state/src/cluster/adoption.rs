@@ -202,6 +202,9 @@ pub(crate) fn adopt_instance(
             inspect_former_host(state, former_node);
         }
         if has_moved || command.new.is_some() {
+            if command.is_running && !instance.holds_room() {
+                crate::compute::room::grant::seize(state, &mut instance);
+            }
             follow_power(state, instance, should_run);
         } else {
             instance::store(state, instance);

@@ -3,19 +3,21 @@
 
 pub(crate) mod command;
 pub mod data;
+pub mod device;
+mod fit;
 pub mod overcommit;
 mod reserved;
 mod text;
 
 pub use self::reserved::NodeUse;
-use self::text::bounded_facts;
-pub(crate) use self::text::{bounded, bounded_unknown};
 use minicbor::{Decode, Encode};
 use nube_types::ability::{Abilities, Ability};
 pub use nube_types::hardware::Accelerator;
 use nube_types::limits::NODES_MAX;
 use nube_types::{Labels, Mib, Name, NodeId, ProjectId, TimestampMs, label};
 
+use self::text::bounded_facts;
+pub(crate) use self::text::{bounded, bounded_unknown};
 use crate::cluster::trust::{self, Trust};
 use crate::cluster::{event, version};
 use crate::command::{SetNodeLabels, SetNodeReachable};
@@ -154,6 +156,9 @@ pub struct Node {
     /// What its last inspection has found.
     #[n(18)]
     pub strays: Option<Box<stray::Strays>>,
+    /// The PCI devices that the operator offers, by their numbers.
+    #[cbor(n(19), default, skip_if = "Vec::is_empty")]
+    pub devices: Vec<device::Offer>,
 }
 
 impl Record for Node {
@@ -209,6 +214,7 @@ impl Node {
             maintenance: None,
             data: None,
             strays: None,
+            devices: Vec::new(),
         }
     }
 
@@ -225,13 +231,6 @@ impl Node {
         let mut labels = self.facts.labels.clone();
         labels.extend(self.operator_labels.clone().unwrap_or_default());
         labels
-    }
-
-    /// Returns whether more is reserved than the host offers.
-    pub fn exceeded_by(&self, used: &NodeUse) -> bool {
-        u64::from(used.vcpus) > self.vcpus_promised_max()
-            || used.memory > self.memory_promised_max()
-            || used.disk > self.disk_promised_max()
     }
 
     /// Records a heartbeat. It is ignored until a restarted agent's first report, because guests
@@ -252,48 +251,6 @@ impl Node {
             self.fenced = false;
         }
         self.reachable = reachable;
-    }
-
-    /// Returns why these sizes do not fit on top of what is used; `None` when they do.
-    pub fn misfit(&self, used: &NodeUse, vcpus: u32, memory: Mib, disk: Mib) -> Option<String> {
-        if !self.reachable {
-            return Some("its agent does not answer".to_owned());
-        }
-        if self.drained {
-            return Some("it is drained".to_owned());
-        }
-        if self.awaits_inspection {
-            return Some("it is being searched for displaced disks".to_owned());
-        }
-        if self.impairment.is_some() {
-            return Some("it has a problem".to_owned());
-        }
-        if used.evictions > 0 {
-            let count = used.evictions;
-            return Some(format!("it must first clean up {count} evicted instances"));
-        }
-        let resources = [
-            (
-                "vcpus",
-                u64::from(vcpus),
-                u64::from(used.vcpus),
-                self.vcpus_promised_max(),
-            ),
-            (
-                "memory MiB",
-                memory.0,
-                used.memory.0,
-                self.memory_promised_max().0,
-            ),
-            ("disk MiB", disk.0, used.disk.0, self.disk_promised_max().0),
-        ];
-        resources
-            .into_iter()
-            .find_map(|(resource, needed, reserved, total)| {
-                let free = total.saturating_sub(reserved);
-                (needed > free)
-                    .then(|| format!("{resource}: needs {needed}, {free} of {total} free"))
-            })
     }
 }
 

@@ -142,7 +142,10 @@ fn needed_by_fields(command: &Command) -> u32 {
 fn has_fields_of_version_4(command: &Command) -> bool {
     let has_new_options = |launch: &LaunchInstances| {
         let options = launch.options.unwrap_or_default();
-        options.publishes_with_login || options.is_confined || launch.segments.is_some()
+        options.publishes_with_login
+            || options.is_confined
+            || options.awaits_lesson
+            || launch.segments.is_some()
     };
     match command {
         Command::PublishName(name) => name.options.is_some(),
@@ -150,8 +153,23 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         Command::Invite(invite) => invite.role == AccessRole::Assistant,
         Command::LaunchInstances(launch) => has_new_options(launch),
         Command::LaunchWithVolumes(with_volumes) => has_new_options(&with_volumes.launch),
-        Command::CreateChild(child) => child.seat.as_ref().is_some_and(|seat| seat.lab.is_some()),
-        Command::ReportSleep(report) => report.entries.values().any(|(_, entry)| entry.is_idle),
+        Command::CreateChild(child) => {
+            child.quota.devices.is_some()
+                || child.seat.as_ref().is_some_and(|seat| seat.lab.is_some())
+        }
+        Command::UpdateChild(child) => child.quota.devices.is_some(),
+        Command::CreateProject(project) => {
+            project.quota.is_some_and(|quota| quota.devices.is_some())
+        }
+        Command::OnboardProject(onboarding) => onboarding
+            .project
+            .quota
+            .is_some_and(|quota| quota.devices.is_some()),
+        Command::SetProjectQuota(_, quota) => quota.devices.is_some(),
+        Command::CreateInstanceType(size, _) => size.releases_memory || size.devices.is_some(),
+        Command::ReportSleep(report) => report.entries.values().any(|(_, entry)| {
+            entry.is_idle || entry.released > 0 || entry.wants_room || entry.wants_room_for_work
+        }),
         Command::ChangeUplink(change) => {
             matches!(
                 change,

@@ -152,15 +152,15 @@ fn end_runs(state: &mut State, node: NodeId) {
 /// Makes the instance's host delete it, with the instance's generation.
 pub(crate) fn owe(state: &mut State, instance: &Instance) {
     crate::billing::traffic::note_departure(state, instance);
-    let reserved = instance.reserved();
+    let (vcpus, memory, disk) = instance.size_on_host();
     let eviction = Eviction {
         instance: instance.id,
         node: instance.node,
         epoch: instance.epoch,
         generation: instance.generation,
-        vcpus: reserved.vcpus,
-        memory: reserved.memory,
-        disk: reserved.disk,
+        vcpus,
+        memory,
+        disk,
     };
     // A removed host does no cleanup.
     if !trust::is_stranded(state, instance) {
@@ -264,14 +264,14 @@ fn check_new_host(
         return Err(stale(why.to_owned()));
     }
     let used = state.node_use(command.to);
-    let reserved = instance.reserved();
+    let (vcpus, memory, own_disk) = instance.size_on_host();
     let missing_image_mib =
         |(image, size)| instance::pinned::missing(state, command.to, image, size).0;
     let disk = Mib(instance
         .images()
         .map(missing_image_mib)
-        .fold(reserved.disk.0, u64::saturating_add));
-    match to.misfit(&used, reserved.vcpus, reserved.memory, disk) {
+        .fold(own_disk.0, u64::saturating_add));
+    match to.misfit(&used, vcpus, memory, disk) {
         Some(why) => Err(stale(why)),
         None => Ok(()),
     }

@@ -288,3 +288,14 @@ pub(crate) fn remember(state: &mut State, instance: InstanceId) {
         volume::store(state, root);
     }
 }
+
+/// Refuses a machine without PCI Express for a VM that gets devices of its host.
+pub(crate) fn check_passthrough(has_host_devices: bool, devices: Devices) -> Result<(), Refusal> {
+    match has_host_devices && devices.machine != nube_types::hardware::MachineType::Q35 {
+        true => Err(Refusal::invalid(
+            "machine",
+            "a type with devices needs the machine q35; choose that, or another type",
+        )),
+        false => Ok(()),
+    }
+}

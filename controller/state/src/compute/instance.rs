@@ -46,14 +46,12 @@ use crate::compute::instance_type::InstanceType;
 use crate::compute::placement::HostNeeds;
 use crate::identity::project::ProjectUse;
 use crate::network::uplink::Entry;
-use crate::outcome::Kind;
-use crate::outcome::Refusal;
+use crate::outcome::{Kind, Refusal};
 use crate::reason::Reason;
 use crate::reference::{OnDelete, Reference};
 use crate::resource;
 use crate::resource::owned_resource;
 use crate::state::State;
-
 pub use state::{DesiredState, InstanceStage, InstanceState};
 pub(crate) use store::store;
 
@@ -236,6 +234,9 @@ pub struct Instance {
     /// Its further interfaces, and its place in a lab.
     #[n(56)]
     pub wiring: Option<Box<crate::network::segment::wiring::Wiring>>,
+    /// It is `None` for an instance that keeps its room.
+    #[n(57)]
+    pub room: Option<Box<crate::compute::room::Room>>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -297,6 +298,7 @@ fn takes(instance: &Instance) -> Option<ProjectUse> {
             vcpus: reserved.vcpus.into(),
             memory_mib: reserved.memory.0,
             disk_mib: reserved.disk.0,
+            devices: reserved.device_count(),
         },
     };
     instance.keeps_place().then_some(used)

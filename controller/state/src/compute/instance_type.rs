@@ -5,10 +5,11 @@
 //! only for the type that they named.
 
 use minicbor::{Decode, Encode};
-use nube_types::Mib;
 use nube_types::limits::{
-    BANDWIDTH_MBIT_MAX, IMAGE_DISK_BYTES_MAX, NAME_BYTES_MAX, TYPE_ALIASES_MAX,
+    BANDWIDTH_MBIT_MAX, DEVICES_PER_INSTANCE_MAX, IMAGE_DISK_BYTES_MAX, NAME_BYTES_MAX,
+    SLEEP_AFTER_SECONDS_MAX, SLEEP_AFTER_SECONDS_MIN, TYPE_ALIASES_MAX,
 };
+use nube_types::{Mib, Name};
 
 use crate::billing::{books, price};
 use crate::cluster::event::Note;
@@ -46,6 +47,34 @@ pub struct InstanceType {
     /// Its VMs get no nested virtualization. Types from before cluster version 3 allow it.
     #[cbor(n(7), skip_if = "std::ops::Not::not")]
     pub without_nesting: bool,
+    /// Its instances hold vCPUs and memory only while they run; see [`super::room`].
+    #[cbor(n(8), skip_if = "std::ops::Not::not")]
+    pub releases_memory: bool,
+    #[n(9)]
+    pub devices: Option<Box<Devices>>,
+}
+
+/// The PCI devices that each VM of a type gets from its host.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Devices {
+    #[n(0)]
+    pub name: Name,
+    #[n(1)]
+    pub count: u32,
+    /// After this long, the VM is stopped if another waits for such a device.
+    #[n(2)]
+    pub turn_s: Option<u32>,
+    /// The VM is stopped when it has been idle for this long.
+    #[n(3)]
+    pub idle_s: Option<u32>,
+}
+
+impl InstanceType {
+    pub fn device_count(&self) -> u64 {
+        self.devices
+            .as_ref()
+            .map_or(0, |devices| devices.count.into())
+    }
 }
 
 /// Zero is no limit.
@@ -82,6 +111,8 @@ pub fn default_types() -> Vec<InstanceType> {
             for_containers,
             disk_limits: None,
             without_nesting: false,
+            releases_memory: false,
+            devices: None,
             bandwidth_mbit: None,
         })
     };
@@ -192,6 +223,7 @@ pub(crate) fn create(
     price: u64,
 ) -> Result<Outcome, Refusal> {
     check_new(state, &size)?;
+    check_devices(&size)?;
     if size.bandwidth_mbit.is_some() {
         crate::network::uplink::check_agents(state)?;
     }
@@ -204,6 +236,40 @@ pub(crate) fn create(
         state.instance_types.put(size);
         Ok(Outcome::Done)
     })
+}
+
+fn check_devices(size: &InstanceType) -> Result<(), Refusal> {
+    let Some(devices) = &size.devices else {
+        return Ok(());
+    };
+    if size.for_containers || !size.releases_memory {
+        return Err(Refusal::invalid(
+            "device",
+            "only a type for VMs that releases its memory has devices",
+        ));
+    }
+    if !(1..=DEVICES_PER_INSTANCE_MAX).contains(&devices.count) {
+        return Err(Refusal::invalid(
+            "device_count",
+            format!("{} is not 1 to {DEVICES_PER_INSTANCE_MAX}", devices.count),
+        ));
+    }
+    for (field, seconds) in [
+        ("turn_seconds", devices.turn_s),
+        ("idle_stop_seconds", devices.idle_s),
+    ] {
+        if let Some(seconds) = seconds.filter(|seconds| {
+            !(SLEEP_AFTER_SECONDS_MIN..=SLEEP_AFTER_SECONDS_MAX).contains(seconds)
+        }) {
+            return Err(Refusal::invalid(
+                field,
+                format!(
+                    "{seconds} is not {SLEEP_AFTER_SECONDS_MIN} to {SLEEP_AFTER_SECONDS_MAX} seconds"
+                ),
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn check_new(state: &State, size: &InstanceType) -> Result<(), Refusal> {

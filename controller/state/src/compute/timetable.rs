@@ -14,6 +14,7 @@ use crate::cluster::problem;
 use crate::command::{ChangeInstance, PowerAction};
 use crate::compute::instance::sleep::{self, Request};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState, power};
+use crate::compute::room;
 use crate::identity::class;
 use crate::table::Record;
 use crate::{Kind, Outcome, Refusal, State};
@@ -185,8 +186,10 @@ pub(crate) fn check_open(state: &State, instance: &Instance) -> Result<(), Refus
 }
 
 /// Leaves an instance that is launched outside its class's hours stopped until the next lesson.
-pub(crate) fn defer_first_start(state: &State, instance: &mut Instance) {
-    if is_closed(state, instance.project) {
+pub(crate) fn defer_first_start(state: &State, instance: &mut Instance, awaits_lesson: bool) {
+    let hours = class::of_child(state, instance.project).and_then(|class| class.hours.as_ref());
+    if hours.is_some_and(|hours| !hours.period.is_open && (hours.week.is_binding || awaits_lesson))
+    {
         instance.desired = DesiredState::Stopped;
         instance.state = InstanceState::Stopping;
         instance.reason = crate::Reason::OutsideHours.to_string();
@@ -293,6 +296,11 @@ fn put(state: &mut State, owner: &Owner, timetable: Option<Timetable>) {
                     class.binding_changed_at = Some(state.time);
                 }
                 class::store(state, class::Class { hours, ..class });
+                let seats = class::seats(state, *parent, name);
+                let instances = seats.flat_map(|child| state.instances_of(child.project, None));
+                for id in Vec::from_iter(instances.map(|instance| instance.id)) {
+                    room::review(state, id);
+                }
             }
         }
     }
@@ -331,7 +339,11 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
             instance.desired != DesiredState::Deleted && !(period.is_open && instance.is_aside())
         }
     });
-    for instance in Vec::from_iter(affected.cloned()) {
+    for id in Vec::from_iter(affected.map(|instance| instance.id)) {
+        // The turn of an earlier server of its lab may have changed it.
+        let Some(instance) = state.instances.get(&id).cloned() else {
+            continue;
+        };
         // A limit or an end has told the project already why its instances do not run.
         if !budget::is_halted(state, instance.project)
             && let Err(refusal) = apply_period(state, &instance, period)
@@ -357,6 +369,25 @@ fn apply_period(state: &mut State, instance: &Instance, period: Period) -> Resul
             by_name: false,
         };
         return power::change(state, &start).map(drop);
+    }
+    if instance.wait().is_some() && instance.desired == DesiredState::Running {
+        room::queue::leave(state, instance.clone(), crate::Reason::OutsideTimetable);
+        return Ok(());
+    } else if instance.device_need().is_some() && instance.desired == DesiredState::Running {
+        power::stop_unless_lost(state, instance.clone(), crate::Reason::OutsideTimetable);
+        return Ok(());
+    } else if let Some(room) = instance.room.as_ref().filter(|room| room.resumes) {
+        let room = Some(Box::new(room::Room {
+            resumes: false,
+            ..(**room).clone()
+        }));
+        instance::store(
+            state,
+            Instance {
+                room,
+                ..instance.clone()
+            },
+        );
     }
     let is_running =
         (instance.desired, instance.state) == (DesiredState::Running, InstanceState::Running);

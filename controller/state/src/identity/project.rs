@@ -103,6 +103,7 @@ pub struct ProjectUse {
     pub vcpus: u64,
     pub memory_mib: u64,
     pub disk_mib: u64,
+    pub devices: u64,
 }
 
 impl ProjectUse {
@@ -119,6 +120,7 @@ impl ProjectUse {
             vcpus: sum(self.vcpus, other.vcpus),
             memory_mib: sum(self.memory_mib, other.memory_mib),
             disk_mib: sum(self.disk_mib, other.disk_mib),
+            devices: sum(self.devices, other.devices),
         }
     }
 
@@ -155,6 +157,7 @@ fn use_with_children(state: &State, project: ProjectId) -> ProjectUse {
         vcpus: delegated.vcpus,
         memory_mib: delegated.memory_mib,
         disk_mib: delegated.disk_mib,
+        devices: delegated.devices_max(),
     })
 }
 
@@ -173,6 +176,7 @@ pub fn used(state: &State, project: &Project) -> Quota {
         image_mib: Some(crate::storage::upload::bytes(state, project).div_ceil(1024 * 1024)),
         exposed_ports: Some(state.exposed_ports.taken(id).records),
         names: Some(state.published_names.taken(id).records),
+        devices: Some(counted.devices),
     };
     own.plus(&parent::delegated(state, id))
 }
@@ -183,7 +187,7 @@ pub fn quota_rows(
     project: ProjectId,
     size: &InstanceType,
     count: u64,
-) -> [QuotaRow; 4] {
+) -> Vec<QuotaRow> {
     let quota = state
         .projects
         .get(&project)
@@ -195,7 +199,7 @@ pub fn quota_rows(
         used,
         asked: per_instance.saturating_mul(count),
     };
-    [
+    let mut rows = vec![
         row("instances", quota.instances, used.instances, 1),
         row("vcpus", quota.vcpus, used.vcpus, size.vcpus.into()),
         row(
@@ -205,7 +209,25 @@ pub fn quota_rows(
             size.memory.0,
         ),
         row("disk_mib", quota.disk_mib, used.disk_mib, size.disk.0),
-    ]
+    ];
+    if size.devices.is_some() {
+        rows.push(device_row(
+            state,
+            project,
+            size.device_count().saturating_mul(count),
+        ));
+    }
+    rows
+}
+
+pub(crate) fn device_row(state: &State, project: ProjectId, asked: u64) -> QuotaRow {
+    let quota = state.projects.get(&project).map(|project| project.quota);
+    QuotaRow {
+        resource: "devices",
+        limit: quota.unwrap_or(Quota::UNLIMITED).devices_max(),
+        used: use_with_children(state, project).devices,
+        asked,
+    }
 }
 
 pub(crate) fn check(rows: &[QuotaRow]) -> Result<(), Refusal> {

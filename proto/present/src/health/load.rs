@@ -3,10 +3,13 @@
 use nube_proto::v1::{
     DesiredState, HostProblem, Instance, InstanceState, IsolationClassOffered, Node, NodeState,
 };
-use nube_types::limits::{MAINTENANCE_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS, TICK_MS};
+use nube_types::limits::{
+    MAINTENANCE_MS, ROOM_WAIT_LONG_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS, TICK_MS,
+};
 
 use super::{Check, Verdict, named};
 use crate::instance::is_paused;
+use crate::room;
 use crate::text::{age, enum_word, plural, time};
 
 const AREA: &str = "load";
@@ -32,6 +35,7 @@ pub fn check(load: &Load) -> Vec<Check> {
     checks.push(isolation(load));
     checks.push(stuck(load));
     checks.extend(failed(load));
+    checks.extend(long_waits(load));
     checks
 }
 
@@ -175,6 +179,41 @@ fn failed(load: &Load) -> Vec<Check> {
     failed.into_iter().chain(paused).collect()
 }
 
+/// Warns of instances that have long waited for memory or a device.
+fn long_waits(load: &Load) -> Option<Check> {
+    let since_ms = |instance: &Instance| {
+        instance
+            .room
+            .as_ref()
+            .map_or(0, |room| room.waiting_since_ms)
+    };
+    let is_long = |instance: &&Instance| {
+        room::is_waiting(instance)
+            && load.now_ms.saturating_sub(since_ms(instance)) >= ROOM_WAIT_LONG_MS
+    };
+    let waiting = load.instances.iter().filter(is_long);
+    let first = waiting.clone().min_by_key(|instance| since_ms(instance))?;
+    let found = format!(
+        "{} in the queue, the first since {}",
+        plural(waiting.clone().count(), "server"),
+        time(since_ms(first))
+    );
+    let todo =
+        "add a host or a device, or stop unused servers; `cloudctl show` says what each waits for";
+    Some(Check::warn(AREA, "waits for room", found, todo).affecting(servers(load, waiting)))
+}
+
+/// Warns that this many servers will not fit when these classes meet.
+pub fn lessons_without_room(count: u64, classes: &[String]) -> Check {
+    let found = format!(
+        "no room for {} in a lesson of the coming week",
+        plural(count as usize, "server")
+    );
+    let todo = "add a host, move a lesson, or delete servers that keep their memory";
+    Check::warn(AREA, "room for lessons", found, todo)
+        .affecting(named(classes.iter().map(String::as_str)))
+}
+
 /// Checks that memory is left and that no host is oversubscribed. The scheduler never
 /// oversubscribes a host, so that only happens when its capacity shrinks.
 fn capacity(load: &Load) -> Option<Check> {
@@ -240,6 +279,7 @@ fn isolation(load: &Load) -> Check {
 
 fn deadline_ms(instance: &Instance) -> Option<u64> {
     match instance.state() {
+        _ if room::is_waiting(instance) => None,
         InstanceState::Pending | InstanceState::Starting => Some(STARTING_DEADLINE_MS),
         InstanceState::Stopping | InstanceState::Deleting => {
             Some(STOPPING_DEADLINE_MS + u64::from(instance.stop_timeout_seconds) * 1000)

@@ -41,6 +41,8 @@ pub enum Ability {
     ReadsBackups,
     /// It gives guests further interfaces on segments.
     CarriesSegments,
+    /// Its sleeping VMs release their room, and move with their saved memory.
+    ReleasesRoom,
 
     RunsVms,
     RunsContainers,
@@ -96,6 +98,7 @@ impl Ability {
             Self::BlocksMail => Report::Number(4),
             Self::ReadsBackups => Report::Number(5),
             Self::CarriesSegments => Report::Number(6),
+            Self::ReleasesRoom => Report::Number(7),
             Self::RunsVms => Report::AnyOf(&[word::QEMU, word::SIMULATED]),
             Self::RunsContainers => Report::AnyOf(&[word::CONTAINER]),
             Self::KeepsVolumes => Report::AnyOf(&[word::LOCAL_VOLUMES]),
@@ -134,7 +137,7 @@ impl Ability {
 pub struct Abilities(#[n(0)] u64);
 
 impl Abilities {
-    const KNOWN: std::ops::RangeInclusive<i32> = 1..=6;
+    const KNOWN: std::ops::RangeInclusive<i32> = 1..=7;
 
     /// Ignores the numbers of later releases.
     pub fn from_numbers(numbers: impl IntoIterator<Item = i32>) -> Self {

@@ -376,6 +376,18 @@ pub const WAKE_SOURCES_MAX: usize = 64;
 /// Sleeps and wakes of one instance that the controllers have not confirmed. Then it stays awake.
 pub const SLEEP_ENTRIES_MAX: usize = 2_000;
 
+/// A start or a wake waits this long for room. A VM that a lesson has put to sleep must outlast a
+/// whole day of lessons.
+pub const ROOM_WAIT_MS: u64 = 24 * 3600 * 1000;
+/// A wait for room that lasts this long is a problem for the operator.
+pub const ROOM_WAIT_LONG_MS: u64 = 15 * 60 * 1000;
+/// A VM with a device is warned this long before it is stopped, so that its user can save their work.
+pub const DEVICE_WARNING_MS: u64 = 10 * 60 * 1000;
+/// The root ports of a VM's devices are the functions of one slot.
+pub const DEVICES_PER_INSTANCE_MAX: u32 = 8;
+/// The offers are part of the host's record, which each of its reports rewrites.
+pub const DEVICES_PER_HOST_MAX: usize = 32;
+
 /// Problems that the leader keeps for the cluster, and for each project. More would not be read.
 pub const PROBLEMS_MAX: usize = 200;
 /// A problem is reported once it has lasted this long. A shorter time would report a restart.

@@ -70,6 +70,10 @@ impl Policy {
     }
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 /// An instance's state after a sleep, a wake, or an attempt at either.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct Entry {
@@ -101,4 +105,17 @@ pub struct Entry {
     #[cbor(n(9), skip_if = "std::ops::Not::not")]
     #[serde(default)]
     pub is_idle: bool,
+    /// The sequence number of the entry with which the VM last released its room, or 0. Its host
+    /// does not wake it until the leader has granted room for that release.
+    #[cbor(n(10), default, skip_if = "is_zero")]
+    #[serde(default)]
+    pub released: u64,
+    /// It has released its room, and would run again: it should wake, or has lost its saved memory.
+    #[cbor(n(11), skip_if = "std::ops::Not::not")]
+    #[serde(default)]
+    pub wants_room: bool,
+    /// It wants the room only for its host's work, and then sleeps again.
+    #[cbor(n(12), skip_if = "std::ops::Not::not")]
+    #[serde(default)]
+    pub wants_room_for_work: bool,
 }

@@ -103,7 +103,7 @@ impl Sleepers {
 /// Returns whether the guest is awake in a lab. It then sleeps only when the leader asks for that.
 fn reports_idleness(journal: &Journal) -> bool {
     let is_resting = journal.last.is_asleep || journal.last.is_brief;
-    journal.orders.with_lab && !is_resting && journal.request().is_none()
+    journal.orders.reports_idleness && !is_resting && journal.request().is_none()
 }
 
 impl World {

@@ -116,6 +116,8 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
                 disk_limits: None,
                 without_nesting: false,
                 bandwidth_mbit: None,
+                devices: None,
+                releases_memory: false,
             };
             Command::CreateInstanceType(size, CENT_PER_SECOND)
         }

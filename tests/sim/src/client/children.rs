@@ -109,6 +109,7 @@ fn quota(random: &mut StdRng) -> Quota {
         image_mib: Some(8 * 1024),
         exposed_ports: Some(2),
         names: Some(1),
+        devices: None,
     }
 }
 

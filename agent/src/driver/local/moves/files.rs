@@ -1,8 +1,9 @@
-//! A cold move, which sends the files of stopped disks.
+//! A cold move, which sends the files of stopped disks, or those of a sleeping VM with its memory.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use nube_os::durable;
@@ -13,6 +14,7 @@ use tokio_util::io::SyncIoBridge;
 
 use super::super::{LocalDriver, lineages};
 use super::{STEP, guest};
+use crate::driver::local::sleep::luggage::Luggage;
 use crate::driver::storage::MoveSpec;
 use crate::error::{DriverError, fault};
 use crate::host::{self, sparse};
@@ -44,6 +46,9 @@ struct Files {
     /// The last refill of each volume. A restored cluster may not know that it is done.
     #[serde(default)]
     refills: Vec<Option<u64>>,
+    /// It is set for a VM that moves asleep.
+    #[serde(default)]
+    luggage: Option<Luggage>,
 }
 
 impl LocalDriver {
@@ -98,6 +103,11 @@ impl LocalDriver {
         let refills = volumes.map(|volume| self.host.volumes.last_refill(volume.id));
         let offer = Files {
             lineages,
+            luggage: move_spec
+                .instance
+                .filter(|_| move_spec.is_asleep)
+                .map(|id| self.pack_luggage(id))
+                .transpose()?,
             refills: refills.collect::<io::Result<_>>()?,
             has_history: move_spec.instance.is_some(),
             tpm_state: tpm_state.transpose()?.unwrap_or_default(),
@@ -130,6 +140,36 @@ impl LocalDriver {
         transfer::receive(&mut link).await
     }
 
+    /// Checks the offer and creates the instance. Returns where its files go.
+    async fn accept_files(
+        &self,
+        move_spec: &MoveSpec,
+        offer: &Files,
+        sources: &dyn Sources,
+    ) -> Result<Vec<PathBuf>, DriverError> {
+        self.host
+            .volumes
+            .check_space(offer.used_bytes)
+            .map_err(fault(STEP))?;
+        let paths = self.paths(move_spec);
+        if paths.len() != offer.present.len() {
+            return Err(DriverError::host(
+                STEP,
+                "the hosts disagree about the disks",
+            ));
+        }
+        if let Some(luggage) = &offer.luggage {
+            self.check_luggage(luggage).await.map_err(fault(STEP))?;
+        }
+        if move_spec.instance.is_some() {
+            self.prepare_arrival(guest(move_spec)?, sources).await?;
+        }
+        if let Some(id) = move_spec.instance.filter(|_| !offer.tpm_state.is_empty()) {
+            tpm::write(&self.host.directory(id), &offer.tpm_state).map_err(fault(STEP))?;
+        }
+        Ok(paths)
+    }
+
     /// The target's side of a cold move; see [`Self::send_files`].
     pub(super) async fn receive_files(
         &self,
@@ -138,23 +178,7 @@ impl LocalDriver {
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
         let offer: Files = transfer::receive(&mut link).await.map_err(fault(STEP))?;
-        self.host
-            .volumes
-            .check_space(offer.used_bytes)
-            .map_err(fault(STEP))?;
-        if move_spec.instance.is_some() {
-            self.prepare_arrival(guest(move_spec)?, sources).await?;
-        }
-        if let Some(id) = move_spec.instance.filter(|_| !offer.tpm_state.is_empty()) {
-            tpm::write(&self.host.directory(id), &offer.tpm_state).map_err(fault(STEP))?;
-        }
-        let paths = self.paths(move_spec);
-        if paths.len() != offer.present.len() {
-            return Err(DriverError::host(
-                STEP,
-                "the hosts disagree about the disks",
-            ));
-        }
+        let paths = self.accept_files(move_spec, &offer, sources).await?;
         let history = move_spec
             .instance
             .filter(|_| offer.has_history)
@@ -182,6 +206,9 @@ impl LocalDriver {
             });
             link = receiving.await.map_err(fault(STEP))?;
             transfer::send(&mut link, &()).await.map_err(fault(STEP))?;
+        }
+        if let Some((id, luggage)) = move_spec.instance.zip(offer.luggage) {
+            self.unpack_luggage(id, &luggage).map_err(fault(STEP))?;
         }
         lineages::inherit(&self.moved_disks(move_spec), offer.lineages)?;
         for (volume, refill) in move_spec.volumes.iter().zip(offer.refills) {

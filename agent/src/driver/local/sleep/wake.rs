@@ -44,9 +44,40 @@ impl SleepTask<'_> {
         Ok(self.hold_frames(&record.spec).await?)
     }
 
+    /// Waits until something changes. Returns the traffic that wakes the instance, if it has room.
+    async fn rest(&self, frames: &mut HeldFrames) -> Option<Cause> {
+        let mut status = self.status.subscribe();
+        let (orders, wish) = {
+            let current = status.borrow();
+            (current.journal.orders.clone(), current.should_wake())
+        };
+        self.settle().await;
+        self.status.send_if_modified(|status| {
+            let is_new = status.rest_id.is_none();
+            status.rest_id.get_or_insert_with(rand::random);
+            is_new
+        });
+        let has_changed = |status: &Status| {
+            let can_wake = wish.is_some() && !status.journal.lacks_room();
+            status.journal.orders != orders
+                || !status.is_suspended
+                || status.should_wake() != wish
+                || can_wake
+        };
+        let traffic = tokio::select! {
+            traffic = frames.until_traffic(&self.status), if wish.as_ref().is_none_or(Cause::is_work) => traffic,
+            _ = status.wait_for(has_changed) => return None,
+        };
+        if !self.status.borrow().journal.lacks_room() {
+            return Some(traffic);
+        }
+        self.status.send_modify(|status| status.wake_later(traffic));
+        None
+    }
+
     /// Waits for a cause to wake, and retries the wake until it succeeds or is no longer wanted.
     pub(super) async fn until_awake(&self, held: &mut Option<HeldFrames>) {
-        let mut status = self.status.subscribe();
+        let status = self.status.subscribe();
         while self.is_asleep() {
             let Some(frames) = held else {
                 match self.hold_port_frames().await {
@@ -55,26 +86,14 @@ impl SleepTask<'_> {
                 }
                 continue;
             };
-            let (orders, mut cause) = {
+            let mut cause = {
                 let current = status.borrow();
-                (current.journal.orders.clone(), current.should_wake())
+                current
+                    .should_wake()
+                    .filter(|_| !current.journal.lacks_room())
             };
             if cause.is_none() {
-                self.settle().await;
-                self.status.send_if_modified(|status| {
-                    let is_new = status.rest_id.is_none();
-                    status.rest_id.get_or_insert_with(rand::random);
-                    is_new
-                });
-                let has_changed = |status: &Status| {
-                    status.journal.orders != orders
-                        || !status.is_suspended
-                        || status.should_wake().is_some()
-                };
-                cause = tokio::select! {
-                    cause = frames.until_traffic(&self.status) => Some(cause),
-                    _ = status.wait_for(has_changed) => None,
-                };
+                cause = self.rest(frames).await;
             }
             let begun = Instant::now();
             let mut failed_loads = 0;

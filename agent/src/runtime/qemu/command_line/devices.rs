@@ -12,9 +12,10 @@
 //! | 18 | the balloon, which only reports free pages, from version 2 |
 //! | 19, 20 | the tablet and the controller of the CD drives, from version 2; see `peripherals` |
 //! | 21 to 28 | the cards of the further interfaces |
+//! | 29 | the root ports of the host's devices; see `passthrough` |
 //!
 //! In rescue, the rescue system's disk has slot 1, and the root disk 16. New devices take slots
-//! from 29 on, with a new version.
+//! from 30 on, with a new version.
 
 use nube_types::hardware::{Devices, DiskBus, MachineType, NetworkCard, VERSION_DEVICES};
 use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;

@@ -68,6 +68,7 @@ fn spec() -> GuestSpec {
         tpm: None,
         windows: None,
         wiring: crate::guest::Wiring::default(),
+        pci_devices: Vec::new(),
     }
 }
 
@@ -103,6 +104,7 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
         qemu_version: "QEMU 10.0.2".to_owned(),
         has_snapshot_memory: false,
         segment_taps: Vec::new(),
+        host_devices: HostDevices::default(),
     }
 }
 

@@ -96,6 +96,20 @@ impl Saved {
         read_json(&memory_file(directory).with_extension("json"))?.context("its file is missing")
     }
 
+    pub fn write(&self, directory: &Directory) -> io::Result<()> {
+        let path = memory_file(directory).with_extension("json");
+        nube_os::durable::replace(&path, &serde_json::to_vec(self)?, 0o600)
+    }
+
+    /// Takes the numbers that the volumes have got with their move to this host.
+    pub fn follow_move(&mut self, moved: &[Arc<VolumeSpec>]) {
+        for volume in &mut self.volumes {
+            if let Some(spec) = moved.iter().find(|spec| spec.id == volume.id) {
+                volume.writer = spec.writer;
+            }
+        }
+    }
+
     /// Returns whether the VM was saved with the volume exactly as this spec has it.
     pub fn has(&self, volume: &VolumeSpec) -> bool {
         self.volumes.contains(&volume.into())
@@ -280,11 +294,7 @@ impl Qemu {
         })
         .await?;
         timeout(STALL_MAX, completed(&control)).await??;
-        nube_os::durable::replace(
-            &path.with_extension("json"),
-            &serde_json::to_vec(&saved)?,
-            0o600,
-        )?;
+        saved.write(&directory)?;
         Ok(saved)
     }
 
@@ -306,6 +316,20 @@ impl Qemu {
             "its host has changed between KVM and emulation"
         );
         Ok(saved)
+    }
+
+    /// Checks that this host can load memory that another has saved with this version of QEMU.
+    pub(crate) async fn check_saved(&self, saved: &Saved, source_qemu: &str) -> Result<()> {
+        let config = &self.host.config;
+        ensure!(
+            saved.machine.has_kvm == (config.accelerator() == Accelerator::Kvm),
+            "KVM works on only one of the two hosts"
+        );
+        ensure!(
+            !nube_proto::host::is_older_qemu(&config.qemu_version, source_qemu),
+            "the target's QEMU is older"
+        );
+        self.cpu_option(saved).await.map(drop)
     }
 
     /// Returns the `-cpu` option that gives the VM the CPU that it was saved with. A reboot may

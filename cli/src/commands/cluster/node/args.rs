@@ -101,6 +101,34 @@ pub enum Node {
         #[arg(long, value_name = "PERCENT", group = "setting", value_parser = crate::args::parse_percent)]
         sleeping: Option<u32>,
     },
+    /// List a node's PCI devices, such as GPUs, and whether a VM can have each.
+    Devices {
+        /// The node's name or id.
+        #[arg(add = complete::names("node"))]
+        node: String,
+    },
+    /// Offer a PCI device to the VMs whose type asks for its name.
+    ///
+    /// A VM gets it with all its functions. Nube never takes a device from a driver of the host.
+    #[command(after_help = "Example: cloudctl node offer node-1 0000:01:00.0 --as rtx4090")]
+    Offer {
+        /// The node's name or id.
+        #[arg(add = complete::names("node"))]
+        node: String,
+        /// The address that `node devices` shows.
+        address: String,
+        /// Devices of one name are interchangeable.
+        #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        name: String,
+    },
+    /// Stop offering a PCI device that no VM has.
+    Withdraw {
+        /// The node's name or id.
+        #[arg(add = complete::names("node"))]
+        node: String,
+        /// The address that `node devices` shows.
+        address: String,
+    },
     /// Set (KEY=VALUE) or remove (KEY-) labels of a node.
     ///
     /// These labels are merged with those that the agent reports, and take precedence.

@@ -75,4 +75,19 @@ pub struct Create {
     /// Let its VMs run VMs of their own. Such a VM may not survive a live move or a sleep.
     #[arg(long, conflicts_with = "containers")]
     pub nested_virtualization: bool,
+    /// Hold vCPUs and memory only while an instance runs. A start or a wake may then have to wait.
+    #[arg(long)]
+    pub release_memory: bool,
+    /// Give each VM a PCI device that `node offer` has given this name. It implies --release-memory.
+    #[arg(long, value_name = "NAME", conflicts_with = "containers")]
+    pub device: Option<String>,
+    /// The number of such devices, 1 to 8.
+    #[arg(long, value_name = "N", requires = "device", value_parser = clap::value_parser!(u32).range(1..=8))]
+    pub device_count: Option<u32>,
+    /// Stop a VM that has had its devices this long, such as 4h, if another waits for them.
+    #[arg(long, value_name = "DURATION", requires = "device", value_parser = nube_present::sleep::parse_after)]
+    pub turn: Option<u32>,
+    /// Stop a VM with devices that has been idle this long, such as 30m.
+    #[arg(long, value_name = "DURATION", requires = "device", value_parser = nube_present::sleep::parse_after)]
+    pub stop_when_idle: Option<u32>,
 }

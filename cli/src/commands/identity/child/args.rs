@@ -120,6 +120,9 @@ pub struct Settings {
     /// Published names.
     #[arg(long = "names", value_name = "N", value_parser = parse_count)]
     published_names: Option<u64>,
+    /// PCI devices, such as GPUs.
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    devices: Option<u64>,
 }
 
 impl Settings {
@@ -151,6 +154,7 @@ impl Settings {
             image_mib: self.image_mib,
             exposed_ports: self.exposed_ports,
             names: self.published_names,
+            devices: self.devices,
         }
     }
 }

@@ -127,6 +127,19 @@ pub struct Create {
     /// Instance type. Default: the image's.
     #[arg(long = "type", value_name = "TYPE")]
     pub instance_type: Option<String>,
+    /// The class's hours, such as 'Mon,Wed 10:00-12:00'. Its servers then need room only beside the
+    /// classes that meet at the same time.
+    #[arg(long, value_name = "LESSONS")]
+    pub hours: Option<String>,
+    /// The time zone of the hours, such as Europe/Berlin. Default: this machine's.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Start the servers this long before each lesson, at most 2h. Default: 5m.
+    #[arg(long, value_name = "DURATION", value_parser = nube_present::resource::identity::class::parse_lead)]
+    pub lead: Option<u32>,
+    /// Let nobody start or wake the servers between lessons.
+    #[arg(long, requires = "hours")]
+    pub binding: bool,
     /// Send invitations although the site has single sign-on.
     #[arg(long)]
     pub invite: bool,

@@ -10,6 +10,7 @@ use nube_proto::v1::{Child, ClassChange, ClassChangeKind, ClassPlan, ClassSpec, 
 
 use super::args::Create;
 use crate::commands::App;
+use crate::commands::compute::timetable::Week;
 use crate::output::progress::{Progress, warn};
 use crate::output::table;
 use crate::{confirm, files};
@@ -18,7 +19,11 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
     let name = args.name;
     let limits = args.settings.limits();
     let ends = time(limits.ends_at_ms());
+    let week = args
+        .hours
+        .map(|lessons| Week::new(lessons, args.zone, args.lead));
     let spec = ClassSpec {
+        hours: week.map(|week| week.message(args.binding)).transpose()?,
         name: name.clone(),
         roster: files::read_argument(&args.roster)?.into(),
         image: args.image.unwrap_or_default(),

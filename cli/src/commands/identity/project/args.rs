@@ -168,4 +168,7 @@ pub struct Quota {
     /// Published names.
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub names: Option<u64>,
+    /// PCI devices, such as GPUs, that its instances' types may ask for. Default: none.
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub devices: Option<u64>,
 }

@@ -1,5 +1,6 @@
 //! Hosts: their capacity, and draining them for maintenance.
 
+mod device;
 use nube_client::error::Result;
 use nube_present::health::Check;
 use nube_present::resource::cluster::{node, operation};
@@ -26,6 +27,7 @@ pub fn routes() -> Vec<Route> {
         Route::page("/hosts/{id}", show).shows("node"),
         Route::action("/hosts/{id}/drain", drain_form, drain),
         Route::action("/hosts/{id}/undrain", undrain_form, undrain),
+        Route::action("/hosts/{id}/device", device::form, device::offer),
     ]
 }
 
@@ -115,6 +117,9 @@ async fn show(visit: Visit) -> Result<Page> {
         .button(drain_button(&host));
     let mut page = health::with_advice(page, &problems)
         .card(Card::new("Reserved capacity").with(capacity(std::slice::from_ref(&host))));
+    if !host.devices.is_empty() {
+        page = page.card(device::card(&host));
+    }
     let moves = moves(&visit, &host).await?;
     if !moves.rows.is_empty() {
         page = page.card(Card::new("Latest moves from this host").with(moves));

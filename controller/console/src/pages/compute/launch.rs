@@ -2,8 +2,7 @@
 
 pub mod size;
 
-use nube_client::error::Exit;
-use nube_client::error::{Error, Result};
+use nube_client::error::{Error, Exit, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_present::expiry::Expiry;
 use nube_present::resource::storage::backup::default_schedule;
@@ -268,6 +267,7 @@ fn summary(preview: &LaunchPreview) -> Vec<Part> {
                 hourly(preview.always_nanos_per_hour, currency).into(),
             ),
             ("Backups", backups.unwrap_or_default().into()),
+            ("Room", Value::from(&preview.room_note)),
             ("Funds", funds.into()),
         ]));
         let meters: Vec<_> = preview.quota.iter().filter_map(size::meter).collect();

@@ -13,15 +13,31 @@ pub fn with_fields(form: Form, visit: &Visit, current: Option<&Timetable>) -> Fo
         .example("Mon,Wed 10:00-12:00, Fri 8:15-9:45")
         .help("Use a 24-hour clock. Empty removes the timetable.")
         .initially(current.map_or("", |current| &current.lessons));
+    zone_and_lead(visit, current)
+        .into_iter()
+        .fold(form.field(lessons.needed_argument()), Form::field)
+}
+
+/// Returns the fields for the hours of a new class, which may have none.
+pub fn optional_fields(visit: &Visit) -> impl Iterator<Item = Field> {
+    let lessons = Field::text("lessons", "Class hours")
+        .example("Mon,Wed 10:00-12:00, Fri 8:15-9:45")
+        .help(
+            "With hours, the servers need room only beside the classes that meet at the same time.",
+        );
+    [lessons.flag("--hours")]
+        .into_iter()
+        .chain(zone_and_lead(visit, None).map(Field::advanced))
+}
+
+fn zone_and_lead(visit: &Visit, current: Option<&Timetable>) -> [Field; 2] {
     let own_zone = visit.zone.iana_name().unwrap_or("UTC");
     let zone = Field::text("time_zone", "Time zone")
         .help("The times follow its summer time.")
         .initially(current.map_or(own_zone, |current| &current.time_zone));
     let lead = Field::text("lead_seconds", "Start this much earlier")
         .initially(current.map_or("5m".to_owned(), |current| span(current.lead_seconds)));
-    form.field(lessons.needed_argument())
-        .field(zone.flag("--zone"))
-        .field(lead.flag("--lead"))
+    [zone.flag("--zone"), lead.flag("--lead")]
 }
 
 /// Returns `None` if the form removes the timetable.

@@ -31,7 +31,7 @@ type Limit = (
     fn(&mut Quota) -> &mut u64,
 );
 
-const LIMITS: [Limit; 10] = [
+const LIMITS: [Limit; 11] = [
     ("instances", "Servers", "--instances", |quota| {
         &mut quota.instances
     }),
@@ -60,6 +60,9 @@ const LIMITS: [Limit; 10] = [
     ),
     ("names", "Web addresses", "--names", |quota| {
         &mut quota.names
+    }),
+    ("devices", "GPUs and other devices", "--devices", |quota| {
+        &mut quota.devices
     }),
 ];
 
@@ -100,7 +103,7 @@ pub fn meters(project: &Project) -> Part {
             usage_text(&usage),
         ),
     };
-    Part::Meters(quota::usage(project).map(meter).into())
+    Part::Meters(quota::usage(project).into_iter().map(meter).collect())
 }
 
 pub fn quota_button(visit: &Visit, project: &Project) -> Button {

@@ -3,7 +3,6 @@
 
 use nube_proto::v1;
 use nube_state::command::{LaunchInstances, RebuildInstance};
-
 use nube_state::compute::lab::change::{ChangeLab, LabEdit, Up};
 use nube_state::compute::lab::{self, Definition, Lab, Server, settings};
 use nube_state::identity::project;
@@ -207,15 +206,16 @@ pub fn size_of(state: &State, server: &Server) -> Result<InstanceType, Status> {
 
 /// Checks the quota for all servers at once, so that the error has the whole need.
 fn check_quota(state: &State, project: ProjectId, servers: &[&Server]) -> Result<(), Status> {
-    let mut total: Option<[project::QuotaRow; 4]> = None;
+    let mut total = Vec::<project::QuotaRow>::new();
     for server in servers {
-        let mut rows = project::quota_rows(state, project, &size_of(state, server)?, 1);
-        for (row, earlier) in rows.iter_mut().zip(total.iter().flatten()) {
-            row.asked = row.asked.saturating_add(earlier.asked);
+        for row in project::quota_rows(state, project, &size_of(state, server)?, 1) {
+            match total.iter_mut().find(|sum| sum.resource == row.resource) {
+                Some(sum) => sum.asked = sum.asked.saturating_add(row.asked),
+                None => total.push(row),
+            }
         }
-        total = Some(rows);
     }
-    match total.iter().flatten().find(|row| !row.fits()) {
+    match total.iter().find(|row| !row.fits()) {
         Some(row) => Err(status::from_refusal(&project::exceeded(row))),
         None => Ok(()),
     }

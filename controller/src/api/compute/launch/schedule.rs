@@ -1,10 +1,12 @@
 //! Chooses the hosts of a launch.
 
-use nube_scheduler::Decision;
+use nube_scheduler::{Decision, Request};
+use nube_state::cluster::node::device;
+use nube_state::compute::room;
 use nube_state::network::{network, uplink};
 use nube_state::{Explanation, HostFailurePolicy, Node, State};
-use nube_types::NodeId;
 use nube_types::ability::Ability;
+use nube_types::{Mib, NodeId};
 use tonic::Status;
 
 use super::{ValidatedLaunch, devices};
@@ -18,6 +20,8 @@ pub struct Placed {
     /// The host and explanation of each instance that was placed.
     pub chosen: Vec<(NodeId, Explanation)>,
     pub refusal: Option<Status>,
+    /// The hosts have only the disk space now, so the instances wait for the rest.
+    pub must_wait: bool,
 }
 
 /// Above this number of hosts times instances, only the chosen hosts are explained, so that
@@ -51,23 +55,66 @@ pub fn check_room_for_all(
     context: &Context,
     state: &State,
     launches: &[ValidatedLaunch],
+    has_hours: bool,
 ) -> Result<(), Status> {
     let hosts = Hosts::default();
     let mut hosts = hosts.at(state);
     for launch in launches {
-        let placed = place_among(context, state, launch, &mut hosts);
+        // A class with hours needs its vCPUs and memory only for its lessons, and devices go round.
+        let may_wait = has_hours || launch.size.devices.is_some();
+        let request = if may_wait {
+            only_disk(launch)
+        } else {
+            launch.placement.clone()
+        };
+        let placed = place_once(context, state, (launch, &request), &mut hosts);
         placed.refusal.map_or(Ok(()), Err)?;
         for (node, _) in placed.chosen {
-            hosts.fleet.reserve(node, &launch.placement);
+            hosts.fleet.reserve(node, &request);
         }
     }
     Ok(())
 }
 
+fn only_disk(launch: &ValidatedLaunch) -> Request {
+    Request {
+        vcpus: 0,
+        memory: Mib(0),
+        ..launch.placement.clone()
+    }
+}
+
+/// Prefers hosts that have room now. Instances that release their room can also wait for it.
 fn place_among(
     context: &Context,
     state: &State,
     validated: &ValidatedLaunch,
+    hosts: &mut Kept,
+) -> Placed {
+    let at_once = place_once(context, state, (validated, &validated.placement), hosts);
+    if at_once.refusal.is_none() || validated.running_size.is_none() {
+        return at_once;
+    }
+    Placed {
+        must_wait: true,
+        ..place_once(context, state, (validated, &only_disk(validated)), hosts)
+    }
+}
+
+/// Returns whether the host has what the scheduler does not know of: the devices now, or for a request
+/// without memory all that the instance needs to run, once its turn has come.
+fn has_rest(state: &State, host: &Node, launch: &ValidatedLaunch, request: &Request) -> bool {
+    let need = launch.size.devices.as_deref();
+    match launch.running_size {
+        Some(running) if request.memory == Mib(0) => room::could_fit(host, running, need),
+        _ => device::choose(state, host, need).is_some(),
+    }
+}
+
+fn place_once(
+    context: &Context,
+    state: &State,
+    (validated, request): (&ValidatedLaunch, &Request),
     hosts: &mut Kept,
 ) -> Placed {
     let avoid = context.agents.to_avoid(&validated.placement);
@@ -88,15 +135,17 @@ fn place_among(
         !(skips_unsuitable && is_unsuitable(node))
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
+            && has_rest(state, node, validated, request)
             && (!needs_long_lease || node.can(Ability::Restores))
     };
     let is_limited = skips_unsuitable
         || needs_long_lease
+        || validated.size.devices.is_some()
+        || request.memory == Mib(0)
         || validated.node.is_some()
         || !validated.volumes.is_empty();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
-    let request = &validated.placement;
 
     let host_checks = fleet.hosts().len().saturating_mul(validated.names.len());
     let mut refusal = None;
@@ -110,7 +159,11 @@ fn place_among(
     let wanted = (request, validated.names.len());
     let explains_all = host_checks <= CHECKED_MAX;
     let chosen = placement::choose_many(state, fleet, wanted, &avoid, explains_all, on_no_capacity);
-    Placed { chosen, refusal }
+    Placed {
+        chosen,
+        refusal,
+        must_wait: false,
+    }
 }
 
 /// Builds the error for a lack of capacity, after `placed` instances have found a host.
@@ -129,6 +182,11 @@ fn no_capacity_error(
     }
     if !validated.volumes.is_empty() {
         text += " with these volumes";
+    }
+    if hosts == 0 && validated.running_size.is_some() {
+        return status::no_capacity(format!(
+            "{text}: none is large enough, or offers its devices"
+        ));
     }
     if hosts == 0 && validated.volumes.is_empty() {
         return status::no_capacity(format!("{text}: there are no hosts yet"));

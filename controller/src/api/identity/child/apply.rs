@@ -7,6 +7,7 @@ use nube_proto::v1;
 use nube_state::command::CloseProject;
 use nube_state::identity::child::seat::Attendee;
 use nube_state::identity::child::{self, Child, CreateChild};
+use nube_state::identity::class;
 use nube_state::identity::invitation::Invite;
 use nube_state::identity::project::closure;
 use nube_state::site::mail;
@@ -15,6 +16,7 @@ use nube_types::{NetworkId, OperationId, ProjectId};
 use tonic::{Code, Status};
 
 use super::control;
+use super::control::Start;
 use super::plan::{Action, Plan, Seating, Step};
 use crate::api::mutate::{Change, Done, mutate};
 use crate::auth::Permit;
@@ -53,6 +55,7 @@ pub async fn run(
     if let Some(offer) = plan.spec.offer.as_ref().filter(|_| adds_children) {
         run.commit(|_| offer.clone()).await?;
     }
+    run.set_hours(plan).await?;
     let deadline = Instant::now() + WORK_PER_CALL;
     while let Some(step) = plan.steps.front().filter(|_| Instant::now() < deadline) {
         match run.carry_out(plan, step).await {
@@ -97,6 +100,19 @@ impl Run<'_> {
     ) -> Result<Done, Status> {
         let step = self.change.aside();
         mutate(self.context, &step, self.permit, |state| Ok(command(state))).await
+    }
+
+    /// Gives the class the hours of its plan. It exists from its first seat on.
+    async fn set_hours(&self, plan: &Plan) -> Result<(), Status> {
+        let state = self.context.views.now();
+        let exists = class::seats(&state, plan.spec.parent, &plan.spec.class)
+            .next()
+            .is_some();
+        if let Some(hours) = plan.new_hours(&state).filter(|_| exists) {
+            self.commit(|_| Command::SetTimetable(plan.owner(), Some(hours.clone())))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Returns whether a child began to close recently, so that its quota should soon be free.
@@ -147,8 +163,16 @@ impl Run<'_> {
             self.commit(invite).await?;
         }
         if step.needs_instance {
+            self.set_hours(plan).await?;
             let launch = self.change.aside();
-            control::launch(self.context, self.permit, &launch, project, &step.seat).await?;
+            control::launch(
+                self.context,
+                self.permit,
+                &launch,
+                (project, &step.seat),
+                Start::AtLesson,
+            )
+            .await?;
         }
         Ok(())
     }

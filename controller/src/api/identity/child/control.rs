@@ -1,19 +1,19 @@
 //! What a parent's admin or an assistant does with a child's instances.
 
-use super::lab;
 use nube_proto::v1::{self, ChildAction};
 use nube_state::billing::account::suspension;
 use nube_state::command::{ChangeInstance, PowerAction, RebuildInstance};
 use nube_state::compute::instance::sleep;
+use nube_state::compute::lab::change::LabEdit;
 use nube_state::identity::child::Child;
 use nube_state::identity::child::seat::Seat;
 use nube_state::identity::class::{self, reset::Replacement};
 use nube_state::storage::backup::protection;
 use nube_state::{Command, DesiredState, Instance, InstanceState, Outcome, State, apply};
-use nube_types::ProjectId;
-use nube_types::TimestampMs;
+use nube_types::{ProjectId, TimestampMs};
 use tonic::Status;
 
+use super::lab;
 use crate::api::compute::{launch, update};
 use crate::api::mutate::{self, Change, mutate};
 use crate::auth::{Caller, Permit};
@@ -75,10 +75,24 @@ pub async fn run(
     };
     rehearse(&state, permit, &commands)?;
     if lacks_servers && commands.is_empty() {
-        return launch(context, permit, change, child.project, seat(child)?).await;
+        return launch(
+            context,
+            permit,
+            change,
+            (child.project, seat(child)?),
+            Start::Now,
+        )
+        .await;
     } else if lacks_servers {
         let step = change.aside();
-        launch(context, permit, &step, child.project, seat(child)?).await?;
+        launch(
+            context,
+            permit,
+            &step,
+            (child.project, seat(child)?),
+            Start::Now,
+        )
+        .await?;
     }
     change.end_dry_run()?;
     // The last command carries the request's id, so that a retry resets nothing twice.
@@ -184,6 +198,10 @@ fn power(instance: &Instance, action: PowerAction) -> Command {
 }
 
 fn put_to_sleep(instance: &Instance) -> Option<Command> {
+    if instance.device_need().is_some() && instance.desired == DesiredState::Running {
+        crate::api::warning::add("servers with a device cannot sleep, so they are stopped");
+        return Some(power(instance, PowerAction::Stop));
+    }
     let is_awake = instance.state == InstanceState::Running
         && !instance.is_asleep()
         && !instance.is_held_asleep();
@@ -262,20 +280,49 @@ fn unprotect(context: &Context, state: &State, child: ProjectId) -> Result<Vec<C
     commands.collect()
 }
 
+/// When a seat's new servers start, if their class has hours and does not meet now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    Now,
+    AtLesson,
+}
+
+impl Start {
+    pub(super) fn apply_to(self, state: &State, child: ProjectId, mut command: Command) -> Command {
+        if self == Self::Now
+            || class::of_child(state, child).is_none_or(|class| class.hours.is_none())
+        {
+            return command;
+        }
+        let launches = match &mut command {
+            Command::LaunchInstances(launch) => vec![launch],
+            Command::ChangeLab(lab) => match &mut lab.change {
+                LabEdit::Up(up) => Vec::from_iter(up.launches.iter_mut().map(|(_, launch)| launch)),
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        };
+        for launch in launches {
+            launch.options.get_or_insert_default().awaits_lesson = true;
+        }
+        command
+    }
+}
+
 /// Launches a seat's instance or lab. `child` must be a child of the permit's project.
 pub async fn launch<T: Sync>(
     context: &Context,
     permit: &Permit,
     change: &Change<T>,
-    child: ProjectId,
-    seat: &Seat,
+    (child, seat): (ProjectId, &Seat),
+    start: Start,
 ) -> Result<(), Status> {
     let in_child = Caller {
         project: child,
         ..permit.caller()
     };
     if seat.lab.is_some() {
-        return lab::launch(context, permit, change, &in_child).await;
+        return lab::launch(context, permit, change, &in_child, start).await;
     }
     let request = v1::LaunchInstancesRequest {
         name: INSTANCE_NAME.to_owned(),
@@ -285,7 +332,10 @@ pub async fn launch<T: Sync>(
     };
     let admission = context.pace.admit(&context.views.now(), permit.project);
     let turn = admission.await;
-    let command = |state: &State| launch::command(context, state, &in_child, &request);
+    let command = |state: &State| {
+        launch::command(context, state, &in_child, &request)
+            .map(|command| start.apply_to(state, child, command))
+    };
     if let Outcome::Instances(ids) = &mutate(context, change, permit, command).await?.outcome {
         turn.launched(ids);
     }

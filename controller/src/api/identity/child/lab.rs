@@ -1,20 +1,20 @@
 //! A student's copy of the class's lab: its quota, its launch and its reset.
 
+use std::collections::BTreeMap;
+
 use nube_state::billing::budget;
 use nube_state::compute::instance::resize;
 use nube_state::compute::lab::change::{ChangeLab, LabEdit, Up};
 use nube_state::compute::lab::{self, Definition, Server};
-use nube_state::identity::child::Child;
-use nube_state::identity::child::{self, UpdateChild};
+use nube_state::identity::child::{self, Child, UpdateChild};
 use nube_state::identity::class::reset::Replacement;
 use nube_state::identity::project::Quota;
 use nube_state::network::segment;
 use nube_state::{Command, Instance, InstanceType, Kind, Project, State};
-use nube_types::TimestampMs;
-use nube_types::{Name, ProjectId};
-use std::collections::BTreeMap;
+use nube_types::{Name, ProjectId, TimestampMs};
 use tonic::Status;
 
+use super::control::Start;
 use crate::api::compute::lab::up::{self, Servers};
 use crate::api::mutate::{Change, mutate};
 use crate::api::{resolve, warning};
@@ -145,7 +145,8 @@ pub fn can_launch(state: &State, child: &Project) -> Result<bool, Status> {
         memory_mib: used.memory_mib,
         disk_mib: used.disk_mib,
         ..Quota::NONE
-    };
+    }
+    .with_devices(used.devices);
     let has_room = used
         .plus(&quota_for(&sizes))
         .minus(&fitted(state, child.id)?.quota)
@@ -188,6 +189,7 @@ pub async fn launch<T: Sync>(
     permit: &Permit,
     change: &Change<T>,
     in_child: &Caller,
+    start: Start,
 ) -> Result<(), Status> {
     let state = context.read().await?;
     let room = fitting(&state, in_child.project)?;
@@ -207,6 +209,7 @@ pub async fn launch<T: Sync>(
             return Err(status::precondition("LAB_NAME_TAKEN", text));
         }
         up::command(context, state, in_child, (&name, None), Servers::Launched)
+            .map(|command| start.apply_to(state, in_child.project, command))
     };
     let done = mutate(context, change, permit, command).await?;
     let members = lab::members(&done.state, nube_types::LabId(done.digits()?));

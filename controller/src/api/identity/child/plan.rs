@@ -1,6 +1,7 @@
 //! Compares a class with its roster. The plan follows from the state alone, so an interrupted run
 //! continues with whatever is still missing.
 
+mod capacity;
 mod matching;
 mod spec;
 
@@ -28,8 +29,7 @@ use unicode_normalization::char::is_combining_mark;
 
 use self::matching::{Matching, identity};
 use self::spec::Spec;
-use super::{control, cost};
-use crate::api::compute::launch;
+use super::cost;
 use crate::api::identity::person::check_console;
 use crate::api::{resolve, warning};
 use crate::auth::{self, Caller};
@@ -389,18 +389,6 @@ impl Plan {
             }
         }
         parent::check_invitations(state, parent, invitations.sum())
-    }
-
-    /// Refuses a plan whose instances do not fit on the hosts. Each departing child is assumed to
-    /// make room for one.
-    fn check_capacity(&mut self, context: &Context, state: &State) -> Result<(), Status> {
-        let launches = self.steps.iter().filter(|step| step.needs_instance).count();
-        let added = launches.saturating_sub(self.departing(state).len());
-        let names = vec![field::host_name("name", control::INSTANCE_NAME)?; added];
-        for launch in &mut self.spec.launches {
-            launch.names.clone_from(&names);
-        }
-        launch::check_room_for_all(context, state, &self.spec.launches)
     }
 
     pub fn message(&self) -> v1::ClassPlan {

@@ -36,7 +36,9 @@ pub fn quota(requested: Option<v1::ChildQuota>, current: Quota) -> Quota {
         image_mib: requested.image_mib.or(current.image_mib),
         exposed_ports: requested.exposed_ports.or(current.exposed_ports),
         names: requested.names.or(current.names),
+        devices: None,
     }
+    .with_devices(requested.devices.unwrap_or(current.devices_max()))
 }
 
 /// Returns `limits` with the fields that the request sets. A zero removes the spending limit, the

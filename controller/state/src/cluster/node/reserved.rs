@@ -14,6 +14,10 @@ pub struct NodeUse {
     pub disk: Mib,
     /// Pending evictions. Their sizes are in the sums above, but they do not count as `instances`.
     pub evictions: u32,
+    /// The part of `vcpus` that instances hold which give no way to a lesson.
+    pub firm_vcpus: u32,
+    /// The same for `memory`.
+    pub firm_memory: Mib,
 }
 
 impl NodeUse {
@@ -35,17 +39,22 @@ impl NodeUse {
             memory: Mib(combine_u64(self.memory.0, other.memory.0)),
             disk: Mib(combine_u64(self.disk.0, other.disk.0)),
             evictions: combine_u32(self.evictions, other.evictions),
+            firm_vcpus: combine_u32(self.firm_vcpus, other.firm_vcpus),
+            firm_memory: Mib(combine_u64(self.firm_memory.0, other.firm_memory.0)),
         }
     }
 
     pub(crate) fn of_instance(instance: &Instance) -> Self {
-        let reserved = instance.reserved();
+        let (vcpus, memory, disk) = instance.size_on_host();
+        let is_firm = instance.room.as_ref().is_none_or(|room| room.is_firm);
         Self {
             instances: 1,
-            vcpus: reserved.vcpus,
-            memory: reserved.memory,
-            disk: reserved.disk,
+            vcpus,
+            memory,
+            disk,
             evictions: 0,
+            firm_vcpus: if is_firm { vcpus } else { 0 },
+            firm_memory: if is_firm { memory } else { Mib(0) },
         }
     }
 
@@ -56,6 +65,7 @@ impl NodeUse {
             memory: eviction.memory,
             disk: eviction.disk,
             evictions: 1,
+            ..Self::default()
         }
     }
 }

@@ -11,6 +11,7 @@
 //! target's copy has not run, and once the source has sent all memory, its copy stays paused.
 
 pub mod begin;
+mod load;
 
 use minicbor::{Decode, Encode};
 use nube_types::{InstanceId, Mib, NodeId, OperationId, PlacementEpoch, TimestampMs, VolumeId};
@@ -21,6 +22,7 @@ use crate::cluster::node::NodeUse;
 use crate::cluster::{event, operation};
 use crate::compute::eviction;
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
+use crate::compute::room;
 use crate::state::State;
 use crate::storage::volume;
 
@@ -75,6 +77,13 @@ pub struct Move {
     /// The instance slept until woken, and does so again after its restart.
     #[cbor(n(11), skip_if = "std::ops::Not::not")]
     pub hibernates: bool,
+    /// A VM moves with its saved memory, and does not wake.
+    #[cbor(n(12), skip_if = "std::ops::Not::not")]
+    pub is_asleep: bool,
+    /// It is set if the instance moves for the room on the target, and has the numbers of its devices
+    /// there. Such a move has its reservation while it is still queued.
+    #[n(13)]
+    pub for_room: Option<Vec<u32>>,
 }
 
 /// A host's part in a move.
@@ -104,8 +113,11 @@ impl Move {
             memory: self.memory,
             disk: self.disk,
             evictions: must_discard.into(),
+            ..NodeUse::default()
         };
-        let is_reserved = must_discard || matches!(self.step, Step::Stopping | Step::Copying);
+        let is_granted = self.step == Step::Queued && self.for_room.is_some();
+        let is_reserved =
+            must_discard || is_granted || matches!(self.step, Step::Stopping | Step::Copying);
         self.to.filter(|_| is_reserved).zip(Some(reserved))
     }
 
@@ -201,6 +213,12 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
             work.step = Step::Copying;
             return operation::store(state, operation);
         }
+        Step::Queued
+            if work.for_room.is_some()
+                && (after.wait().is_none() || !room::grant::is_for_use(after)) =>
+        {
+            "the instance no longer waits for room"
+        }
         Step::Queued => return,
         Step::Stopping if is_stopping => return,
         Step::Copying if is_unchanged => return,
@@ -245,6 +263,9 @@ fn restart(state: &mut State, operation: &Operation) {
             instance::sleep::hibernate_again(state, id);
         }
     }
+    if let Some(id) = operation.instance() {
+        room::review(state, id);
+    }
 }
 
 /// Ends a move without its effect, and records which hosts must clean up. An instance that the move
@@ -261,10 +282,15 @@ pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status,
     work.source_owes = has_copied && work.is_live;
     work.target_owes = has_copied;
     work.step = Step::Aborted;
+    let failed_target = work.to.filter(|_| work.for_room.is_some());
     let first_volume = work.volumes.first().copied();
     let lone_volume = first_volume.filter(|_| operation.instance().is_none());
     operation::end(state, operation.clone(), status, problem);
     restart(state, &operation);
+    if let Some((id, target)) = operation.instance().zip(failed_target) {
+        room::queue::avoid(state, id, target);
+        state.placement_revision = state.index;
+    }
     // A volume that moved alone was on its way to an attachment, if it has one, which now fails.
     if let Some(mut volume) = lone_volume.and_then(|id| state.volumes.get(&id)).cloned()
         && volume.attachment.take().is_some()
@@ -283,6 +309,7 @@ fn switch(state: &mut State, mut operation: Operation, to: NodeId) {
     work.target_owes = true;
     let from = work.from;
     let volumes = work.volumes.clone();
+    let devices = work.for_room.clone();
     operation.deadline = TimestampMs(state.time.0.saturating_add(RESUME_MS));
     operation::store(state, operation.clone());
     for id in volumes {
@@ -293,13 +320,16 @@ fn switch(state: &mut State, mut operation: Operation, to: NodeId) {
     }
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
     if let Some(mut instance) = instance.cloned() {
-        instance.generation += 1;
+        instance.raise_generation();
         eviction::owe(state, &instance);
         instance.node = to;
         instance.epoch = PlacementEpoch(instance.epoch.0 + 1);
         // The new host has applied nothing yet.
         instance.applied_generation = 0;
         instance.force = false;
+        if let Some(devices) = devices.filter(|_| instance.wait().is_some()) {
+            room::grant::hold(state, &mut instance, devices);
+        }
         event::note_moved(state, &instance, from);
         state.placements.remove(&instance.id);
         instance::store(state, instance);
@@ -375,10 +405,14 @@ fn settle(state: &mut State, mut operation: Operation, node: NodeId, problem: &s
         work.source_owes &= work.from != node;
         work.target_owes &= work.to != Some(node);
     }
+    let instance = operation.instance();
     match (operation.is_running(), problem) {
         (false, _) => operation::store(state, operation),
         (true, "") => operation::end(state, operation, Status::Succeeded, ""),
         (true, _) => operation::end(state, operation, Status::Failed, problem),
+    }
+    if let Some(id) = instance {
+        room::review(state, id);
     }
 }
 

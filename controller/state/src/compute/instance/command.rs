@@ -102,6 +102,9 @@ pub struct LaunchOptions {
     /// The routed interface leads only to the host. It needs `segments`.
     #[cbor(n(11), skip_if = "std::ops::Not::not")]
     pub is_confined: bool,
+    /// Outside the hours of its class it stays stopped, also if those are not binding.
+    #[cbor(n(12), skip_if = "std::ops::Not::not")]
+    pub awaits_lesson: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

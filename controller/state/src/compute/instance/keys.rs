@@ -121,7 +121,7 @@ pub fn state_of<'a>(state: &State, instance: &'a Instance) -> Option<KeyState<'a
         _ if is_too_old => KeyState::Failed("its host's agent is older than 0.2.0"),
         _ if !is_reachable => KeyState::Failed("its host is unreachable"),
         InstanceState::Stopping | InstanceState::Failed => KeyState::AtNextStart,
-        _ if instance.freed_memory().0 > 0 && !is_reported => KeyState::AtNextStart,
+        _ if instance.has_saved_memory() && !is_reported => KeyState::AtNextStart,
         InstanceState::Running if is_reported => KeyState::Failed(&changes.problem),
         _ => KeyState::Pending,
     })

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_types::ability::Ability;
-use nube_types::hardware::Devices;
-use nube_types::hardware::Os;
-use nube_types::limits::STOP_TIMEOUT_WINDOWS_S;
-use nube_types::limits::{INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX};
-use nube_types::{Name, NetworkId, NodeId, PlacementEpoch, ScalingGroupId};
+use nube_types::hardware::{Devices, Os};
+use nube_types::limits::{
+    INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, STOP_TIMEOUT_WINDOWS_S,
+};
+use nube_types::{Mib, Name, NetworkId, NodeId, PlacementEpoch, ScalingGroupId};
 
 use crate::HostFailurePolicy;
 use crate::billing::{budget, traffic};
@@ -19,6 +19,7 @@ use crate::compute::instance::{
 };
 use crate::compute::instance_type::{self, InstanceType};
 use crate::compute::isolation::Isolation;
+use crate::compute::room;
 use crate::compute::{eviction, hardware, placement};
 use crate::identity::project;
 use crate::network::published_name;
@@ -102,6 +103,7 @@ fn create(
     check_names(state, command)?;
     let devices = devices(command, &image);
     hardware::check_image(&image, devices)?;
+    hardware::check_passthrough(size.devices.is_some(), devices)?;
     check_places(state, command, &size, isolation, devices)?;
     let network = find_network(state, command);
     let project = command.project;
@@ -137,7 +139,7 @@ fn create(
         instance.security_groups.clone_from(&groups);
         state.mac_count += 1;
         instance.mac = network::mac(state.mac_count);
-        crate::compute::timetable::defer_first_start(state, &mut instance);
+        crate::compute::timetable::defer_first_start(state, &mut instance, options.awaits_lesson);
         instance::store(state, instance);
         if !has_root_volume {
             crate::storage::backup::protection::apply_default(state, new.id);
@@ -326,6 +328,13 @@ fn check_places(
     isolation: Isolation,
     devices: Devices,
 ) -> Result<(), Refusal> {
+    // An instance that releases its room begins without any, and waits for it.
+    let running_size = room::is_released(state, command.project, size)
+        .then(|| room::size_of(size, !size.for_containers));
+    let (vcpus, memory, disk) = running_size
+        .map_or((size.vcpus, size.memory, size.disk), |(.., disk)| {
+            (0, Mib(0), disk)
+        });
     let mut used: BTreeMap<NodeId, NodeUse> = BTreeMap::new();
     for new in &command.instances {
         let stale = |why| Refusal::StalePlacement {
@@ -354,12 +363,17 @@ fn check_places(
             used.disk.0 = used.disk.0.saturating_add(image.0);
             used
         });
-        if let Some(why) = node.misfit(used, size.vcpus, size.memory, size.disk) {
+        if running_size
+            .is_some_and(|running| !room::could_fit(node, running, size.devices.as_deref()))
+        {
+            return Err(stale("it is too small, or lacks the devices".to_owned()));
+        }
+        if let Some(why) = node.misfit(used, vcpus, memory, disk) {
             return Err(stale(why));
         }
-        used.vcpus += size.vcpus;
-        used.memory.0 += size.memory.0;
-        used.disk.0 += size.disk.0;
+        used.vcpus += vcpus;
+        used.memory.0 += memory.0;
+        used.disk.0 += disk.0;
     }
     Ok(())
 }
@@ -429,6 +443,7 @@ fn new_record(
         ran_until_loss: false,
         stop_timeout_s: None,
         wiring: None,
+        room: None,
         queued_since: None,
     }
 }

@@ -131,7 +131,8 @@ fn enforce_deadlines(state: &mut State) {
 /// Starts and stops have no deadline while the host is unreachable, because the guest's state is
 /// unknown. The deadline restarts when the host returns.
 fn is_overdue(state: &State, instance: &Instance) -> bool {
-    let Some(limit) = deadline_ms(instance.state) else {
+    // A wait for room has a deadline of its own.
+    let Some(limit) = deadline_ms(instance.state).filter(|_| !instance.awaits_start()) else {
         return false;
     };
     let extra_ms = match instance.state {

@@ -135,6 +135,7 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     if has_run_from_own_disk && version::current(state) >= version::V4 {
         instance.own_disk.get_or_insert(OwnDisk::Made);
     }
+    let has_run_since = has_run && observed.applied_generation > instance.generation;
     let awaits_disk = instance.state == InstanceState::Failed && loss::lacks_disk(state, instance);
     match instance.desired {
         DesiredState::Deleted => observe_deleting(instance, observed),
@@ -142,6 +143,8 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
         DesiredState::Stopped if current => observe_stopping(instance, observed, owed),
         // It is still shutting down, or the host has not received the stop yet.
         DesiredState::Stopped => {}
+        // Its host was sent a stop. Only a restored cluster can find that it has gone on since.
+        DesiredState::Running if instance.awaits_start() && !has_run_since => {}
         DesiredState::Running => observe_running(state, instance, observed, current),
     }
 }
@@ -164,7 +167,7 @@ fn observe_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
         InstanceState::Stopped | InstanceState::Deleted => {
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
-            if !Reason::parse(&instance.reason).is_limit() {
+            if !Reason::parse(&instance.reason).explains_stop() {
                 instance.reason.clear();
             }
         }

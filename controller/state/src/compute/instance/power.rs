@@ -82,6 +82,7 @@ pub(crate) fn start(state: &mut State, instance: Instance) -> Result<(), Refusal
     loss::check_disks(state, &instance)?;
     budget::check_limit(state, instance.project)?;
     timetable::check_open(state, &instance)?;
+    crate::compute::room::check_possible(state, &instance)?;
     begin_start(state, instance);
     Ok(())
 }

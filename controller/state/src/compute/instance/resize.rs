@@ -8,6 +8,7 @@ use nube_types::{InstanceId, Mib, ProjectId};
 
 use crate::billing::usage;
 use crate::cluster::event::Note;
+use crate::cluster::node::NodeUse;
 use crate::cluster::trust;
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
@@ -48,6 +49,8 @@ impl Instance {
             for_containers: false,
             disk_limits: None,
             without_nesting: false,
+            releases_memory: self.room.is_some(),
+            devices: self.device_need().cloned().map(Box::new),
             bandwidth_mbit: None,
         };
         match &self.next_type {
@@ -145,6 +148,7 @@ pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outc
     }
     if let Some(name) = &command.instance_type {
         let mut next = fitting_type(state, &before, name)?;
+        check_devices(state, &before, &next)?;
         if command.keeps_disk {
             next.disk = next.disk.min(after.disk);
         }
@@ -180,6 +184,34 @@ fn fitting_type(state: &State, instance: &Instance, name: &str) -> Result<Instan
     Ok(size.clone())
 }
 
+/// A VM gets its devices at its start, so only a stopped one can change them.
+fn check_devices(state: &State, instance: &Instance, next: &InstanceType) -> Result<(), Refusal> {
+    let old = instance.reserved();
+    let kind = |size: &InstanceType| {
+        size.devices
+            .as_ref()
+            .map(|devices| (devices.name.clone(), devices.count))
+    };
+    if kind(&old) == kind(next) {
+        return Ok(());
+    }
+    if instance.state != InstanceState::Stopped || instance.desired != DesiredState::Stopped {
+        return Err(Refusal::WrongState {
+            name: instance.name.clone(),
+            state: instance.state.word().to_owned(),
+            advice: "stop it to give it a type with other devices".to_owned(),
+        });
+    }
+    crate::compute::hardware::check_passthrough(
+        next.devices.is_some(),
+        instance.hardware().devices,
+    )?;
+    match next.device_count().saturating_sub(old.device_count()) {
+        0 => Ok(()),
+        more => project::check(&[project::device_row(state, instance.project, more)]),
+    }
+}
+
 /// An increase must fit the quota and the current host, where the disk is. A decrease is always
 /// accepted.
 pub(crate) fn check_room(
@@ -193,6 +225,7 @@ pub(crate) fn check_room(
         vcpus: new.vcpus.saturating_sub(old.vcpus),
         memory: Mib(new.memory.0.saturating_sub(old.memory.0)),
         disk: Mib(new.disk.0.saturating_sub(old.disk.0)),
+        devices: None,
         ..new
     };
     if (increase.vcpus, increase.memory.0, increase.disk.0) == (0, 0, 0) {
@@ -204,9 +237,19 @@ pub(crate) fn check_room(
     let rows = project::quota_rows(state, after.project, &increase, 1);
     let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
     project::check(&increases.collect::<Vec<_>>())?;
+    // A stopped instance of a type that releases its memory needs none for its new size.
+    let is_releasing = state
+        .instance_types
+        .get(&after.instance_type)
+        .is_some_and(|size| size.releases_memory);
+    let mut more = NodeUse::of_instance(after).with(NodeUse::of_instance(before), false);
+    if is_releasing && after.state == InstanceState::Stopped {
+        more.vcpus = 0;
+        more.memory = Mib(0);
+    }
     let used = state.node_use(after.node);
     let misfit = match state.nodes.get(&after.node) {
-        Some(node) => node.misfit(&used, increase.vcpus, increase.memory, increase.disk),
+        Some(node) => node.misfit(&used, more.vcpus, more.memory, more.disk),
         None => Some("it is gone".to_owned()),
     };
     match misfit {

@@ -3,20 +3,23 @@
 
 pub mod hold;
 mod rounding;
+mod runs;
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use nube_billing::{EndReason, Subject, UsageInterval};
+use nube_billing::EndReason;
 use nube_types::ability::Ability;
-use nube_types::sleep::{Entry, Policy, RESOURCE_PREFIX};
+use nube_types::sleep::{Entry, Policy};
 use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, ProjectId, TimestampMs};
 
+use self::runs::{continue_run, meter, settle_minimum};
 use super::{DesiredState, Instance, InstanceState};
 use crate::billing::budget;
 use crate::billing::{ledger, usage};
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
+use crate::cluster::operation::moves;
 use crate::compute::instance;
 use crate::compute::instance::admission;
 use crate::compute::lab::together;
@@ -96,6 +99,11 @@ impl Sleep {
         }
     }
 
+    /// Returns whether its host has asked for room, because traffic or its owner wakes it.
+    pub(crate) fn wants_room_for_use(&self) -> bool {
+        self.last.is_asleep && self.last.wants_room && !self.last.wants_room_for_work
+    }
+
     /// Converts a time of the host's journal to the cluster's clock. All entries of one report are
     /// converted with the same pair of clock readings.
     fn cluster_time_ms(&mut self, entry_at_ms: u64, sent_at_ms: u64, now: TimestampMs) -> u64 {
@@ -166,20 +174,30 @@ impl Instance {
         self.sleep.as_ref()?.policy.clone().unless_default()
     }
 
-    /// Returns the memory that a sleeping VM does not use of its reservation.
-    pub(crate) fn freed_memory(&self) -> Mib {
-        let is_saved = self.is_billed_asleep()
+    pub(crate) fn has_saved_memory(&self) -> bool {
+        self.is_billed_asleep()
             && self
                 .sleep
                 .as_ref()
-                .is_some_and(|sleep| sleep.last.saved_mib > 0);
-        if is_saved { self.memory } else { Mib(0) }
+                .is_some_and(|sleep| sleep.last.saved_mib > 0)
+    }
+
+    /// Returns the memory that a sleeping VM does not use of the reservation that it keeps.
+    pub(crate) fn freed_memory(&self) -> Mib {
+        if self.has_saved_memory() && self.room.is_none() {
+            self.memory
+        } else {
+            Mib(0)
+        }
     }
 }
 
 /// Refuses if the instance cannot go to sleep, whether on request or when it is idle.
 pub fn check_able(state: &State, instance: &Instance) -> Result<(), Refusal> {
     let refuse = |why| Err(Refusal::conflict(Kind::Instance, &instance.name, why));
+    if instance.device_need().is_some() {
+        return refuse("has a device of its host, so it cannot sleep; stop it instead");
+    }
     if instance.rescue().is_some() {
         return refuse("cannot sleep in rescue; end that first");
     }
@@ -344,78 +362,22 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
     Ok(Outcome::Done)
 }
 
-/// Opens the run that follows a sleep. A guest that wakes to shut down is billed as any other.
-fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
-    let overrun = state
-        .overruns
-        .get(&instance.id)
-        .filter(|overrun| at < overrun.until);
-    let is_executing = instance.is_up() && !instance.is_paused();
-    let is_billed = (is_executing || overrun.is_some()) && !instance.is_held_asleep();
-    let resource = overrun.map_or(&instance.instance_type, |overrun| &overrun.resource);
-    let run = usage::next_at(state, instance, (instance.id.into(), resource), at);
-    if let Some(run) = run.filter(|_| is_billed && !is_limited(state, instance)) {
-        instance.runs = run.run;
-        usage::add(state, run);
-    }
-}
-
-/// Opens or closes the runs of the time asleep and of the saved memory.
-fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason) {
-    let saved_mib = instance
-        .sleep
-        .as_ref()
-        .map_or(0, |sleep| sleep.last.saved_mib);
-    let asleep_resource = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
-    // After a stop, only the journal opens runs, and only within the overrun, which ends them.
-    let overrun = state
-        .overruns
-        .get(&instance.id)
-        .filter(|overrun| at < overrun.until);
-    let has_woken_in_overrun = why == EndReason::Woke && overrun.is_some();
-    let may_open = instance.is_up() || has_woken_in_overrun;
-    // The time asleep counts as compute, which ends at a hard limit. Saved memory is storage.
-    let asleep_size = u64::from(!instance.is_held_asleep());
-    for (subject, resource, size) in [
-        (
-            Subject::Asleep(instance.id),
-            asleep_resource.as_str(),
-            asleep_size,
-        ),
-        (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
-    ] {
-        if !instance.has_sleep_runs() || why == EndReason::HostLost || size == 0 {
-            usage::close(state, subject, at, why);
-        } else if may_open
-            && let Some(run) = usage::next_at(state, instance, (subject, resource), at)
-        {
-            usage::add(state, UsageInterval { size, ..run });
-        }
-    }
-}
-
-/// Charges the rest of the minimum time to an instance whose start has ended during a sleep.
-fn settle_minimum(state: &mut State, instance: &mut Instance) {
-    let last = usage::newest(state, instance.id.into());
-    let run = last
-        .and_then(|run| usage::next_at(state, instance, (run.subject, &run.resource), state.time));
-    let minimum = state
-        .prices
-        .version_at(state.time)
-        .map_or(0, |prices| prices.minimum_seconds);
-    let is_owed = |run: &UsageInterval| {
-        run.earlier_seconds.is_some() && run.short_of(minimum, state.time) > 0
-    };
-    if let Some(mut run) = run.filter(|run| is_owed(run) && !is_limited(state, instance)) {
-        run.close(state.time, state.index, EndReason::Stopped);
-        instance.runs = run.run;
-        usage::add(state, run);
+/// A VM that has moved with its saved memory sleeps on. Its new host knows nothing of the traffic for
+/// which it has waited.
+fn arrive_asleep(state: &State, instance: &mut Instance) {
+    let sleep = instance.sleep.get_or_insert_default();
+    if sleep.pending.is_none() && sleep.wants_room_for_use() {
+        sleep.ask(Request::Wake, state.time);
     }
 }
 
 /// Updates the sleep and its runs before each change of an instance is stored.
 pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance) {
     let is_up = after.is_up();
+    let begun_move = moves::begun(state, after.id).and_then(|operation| operation.as_move());
+    if before.node != after.node && begun_move.is_some_and(|work| work.is_asleep) && is_up {
+        return arrive_asleep(state, after);
+    }
     let Some(sleep) = &mut after.sleep else {
         return;
     };

@@ -5,6 +5,7 @@ use nube_types::SecurityGroupId;
 use super::{Instance, InstanceState, resize, sleep};
 use crate::change_log::notify_node;
 use crate::cluster::operation::moves;
+use crate::compute::room;
 use crate::network::published_name;
 use crate::network::{load_balancer, network, security_group, uplink};
 use crate::state::{Derived, State};
@@ -19,6 +20,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if is_new {
         crate::identity::child::limits::impose_idle_sleep(state, &mut instance);
     }
+    room::follow(state, before.as_ref(), &mut instance);
     if before
         .as_ref()
         .is_none_or(|before| before.state != instance.state)
@@ -68,6 +70,15 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         let records = before.iter().chain([&instance]);
         records.for_each(|record| crate::cluster::node::settle(state, record.node));
     }
+    // A guest that runs already takes its room without a check: QEMU's overhead when its class gets
+    // hours, or all of it when a restored cluster finds it.
+    let is_unchecked = |before: &Instance| {
+        let runs_without_grant = !before.holds_room() && instance.is_up() && !instance.is_asleep();
+        instance.room.is_some() && (before.room.is_none() || runs_without_grant)
+    };
+    if before.as_ref().is_some_and(is_unchecked) {
+        crate::cluster::node::review(state, instance.node);
+    }
     if let Some(before) = &before {
         crate::cluster::node::overcommit::count_sleeper(state, before, &instance);
     }
@@ -90,6 +101,7 @@ fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
             is_deleted,
             record.node,
             record.reserved(),
+            record.size_on_host(),
             image,
             record.discs(),
             record.rescue(),
@@ -126,6 +138,10 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
             record.keeps_place(),
             contents,
             boot,
+            record
+                .room
+                .as_ref()
+                .map(|room| (room.is_held, room.granted_for)),
         )
     };
     let is_renamed = before.is_some_and(|before| before.name != instance.name);

@@ -4,15 +4,14 @@
 //! A sleep spreads only with a request, and a wake only from a member that has no request to carry
 //! out. So a report that crosses a request cannot undo it.
 
-use super::change::{ChangeLab, LabEdit};
 use nube_types::{InstanceId, LabId, ProjectId};
 
-use crate::Command;
+use super::change::{ChangeLab, LabEdit};
 use crate::billing::budget;
 use crate::compute::instance;
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::sleep::{self, Request};
-use crate::{DesiredState, Instance, Outcome, Refusal, State};
+use crate::{Command, DesiredState, Instance, Outcome, Refusal, State};
 
 fn lab_of(state: &State, id: InstanceId) -> Option<LabId> {
     Some(state.instances.get(&id)?.member()?.lab)
@@ -54,6 +53,25 @@ pub(super) fn request_of_all(
     Ok(())
 }
 
+/// Puts a VM and the rest of its lab to sleep, until there is room for them again.
+pub(crate) fn sleep_for_lesson(state: &mut State, instance: Instance) {
+    let members = lab_of(state, instance.id).map_or(vec![instance], |lab| up_members(state, lab));
+    for mut member in members {
+        let can_sleep = admission::check(state, &member, Action::Sleep).is_ok()
+            && sleep::check_able(state, &member).is_ok();
+        if can_sleep && !member.is_asleep() && !member.is_held_asleep() {
+            member
+                .sleep
+                .get_or_insert_default()
+                .ask(Request::SleepUntilWoken, state.time);
+            if let Some(room) = &mut member.room {
+                room.resumes = room.is_vm;
+            }
+            instance::store(state, member);
+        }
+    }
+}
+
 /// Wakes the members that sleep or are about to, unless they are held.
 pub(super) fn wake_all(state: &mut State, lab: LabId) {
     for mut member in up_members(state, lab) {
@@ -87,7 +105,9 @@ pub(crate) fn follow_report(state: &mut State, id: InstanceId, was_resting: bool
     };
     if let Some(lab) = lab_of(state, id).filter(|_| sleep.last.is_idle) {
         sleep_if_idle(state, lab);
-    } else if was_resting && sleep.pending.is_none() && !sleep.is_asleep_or_about_to() {
+    } else if sleep.pending.is_none()
+        && (sleep.wants_room_for_use() || (was_resting && !sleep.is_asleep_or_about_to()))
+    {
         wake_with(state, id);
     }
 }

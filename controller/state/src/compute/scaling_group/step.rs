@@ -122,10 +122,9 @@ pub fn admit(
     let rows = project::quota_rows(state, group.project, &size, 1);
     project::check(&rows)?;
     // Each quota has room for this many members, or sets no limit if a member uses none of it.
-    let rooms = rows.map(|row| (row.limit - row.used).checked_div(row.asked));
-    let rooms = rooms
-        .into_iter()
-        .flatten()
+    let rooms = rows
+        .iter()
+        .filter_map(|row| (row.limit - row.used).checked_div(row.asked))
         .filter_map(|room| u32::try_from(room).ok());
     Ok((size, rooms.fold(wanted, u32::min)))
 }

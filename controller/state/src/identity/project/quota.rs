@@ -35,11 +35,14 @@ pub struct Quota {
     /// Published names. For `None`, see [`Quota::names_max`].
     #[n(9)]
     pub names: Option<u64>,
+    /// The PCI devices that its instances' types ask for. For `None`, see [`Quota::devices_max`].
+    #[n(10)]
+    pub devices: Option<u64>,
 }
 
 impl Quota {
     /// The names of the values of [`Self::amounts`].
-    pub const RESOURCES: [&str; 10] = [
+    pub const RESOURCES: [&str; 11] = [
         "instances",
         "vcpus",
         "memory_mib",
@@ -50,6 +53,7 @@ impl Quota {
         "image_mib",
         "exposed_ports",
         "names",
+        "devices",
     ];
     pub const NONE: Self = Self {
         instances: 0,
@@ -62,6 +66,7 @@ impl Quota {
         image_mib: Some(0),
         exposed_ports: Some(0),
         names: Some(0),
+        devices: None,
     };
     /// The quota of the default project, which belongs to the cluster's owner.
     pub const UNLIMITED: Self = Self {
@@ -75,6 +80,7 @@ impl Quota {
         image_mib: None,
         exposed_ports: None,
         names: None,
+        devices: None,
     };
     /// The quota of a project that is created without one. It suits a small team.
     pub const DEFAULT: Self = Self {
@@ -88,6 +94,7 @@ impl Quota {
         image_mib: None,
         exposed_ports: None,
         names: None,
+        devices: None,
     };
 
     /// Returns what one instance of this size takes.
@@ -99,10 +106,11 @@ impl Quota {
             disk_mib: size.disk.0,
             ..Self::NONE
         }
+        .with_devices(size.device_count())
     }
 
     /// Returns the limits with their defaults filled in, in the order of [`Self::RESOURCES`].
-    pub fn amounts(&self) -> [u64; 10] {
+    pub fn amounts(&self) -> [u64; 11] {
         [
             self.instances,
             self.vcpus,
@@ -114,6 +122,7 @@ impl Quota {
             self.image_mib_max(),
             self.exposed_ports_max(),
             self.names_max(),
+            self.devices_max(),
         ]
     }
 
@@ -133,7 +142,9 @@ impl Quota {
                 other.exposed_ports_max(),
             )),
             names: Some(operation(self.names_max(), other.names_max())),
+            devices: None,
         }
+        .with_devices(operation(self.devices_max(), other.devices_max()))
     }
 
     pub fn plus(&self, other: &Self) -> Self {
@@ -153,6 +164,20 @@ impl Quota {
     /// Returns the smaller amount of each resource.
     pub fn at_most(&self, other: &Self) -> Self {
         self.combine(other, u64::min)
+    }
+
+    /// Defaults to none, or to no limit if instances are unlimited.
+    pub fn devices_max(&self) -> u64 {
+        let unlimited = self.instances == u64::MAX;
+        self.devices.unwrap_or(if unlimited { u64::MAX } else { 0 })
+    }
+
+    /// Sets the limit on devices. The default is stored as `None`, which older cluster versions know.
+    #[must_use]
+    pub fn with_devices(mut self, limit: u64) -> Self {
+        self.devices = None;
+        self.devices = Some(limit).filter(|limit| *limit != self.devices_max());
+        self
     }
 
     /// Defaults to five, as in EC2, or to no limit if instances are unlimited.

@@ -157,6 +157,7 @@ impl Setup {
             started_at: _,
             restored: _,
             queued_since: _,
+            room: _,
         } = instance;
         Self {
             instance_type: instance_type.clone(),

@@ -63,15 +63,15 @@ impl Plan<'_> {
 
     /// Returns what a new host must have free: vCPUs, memory, and disk space including the image.
     pub fn size(&self, state: &State) -> (u32, Mib, Mib) {
-        let reserved = self.instance.reserved();
+        let (vcpus, memory, own_disk) = self.instance.size_on_host();
         let other_sizes = self
             .remaining_volumes()
             .map(Volume::local_size)
             .chain(pinned::size(state, self.image()))
             .chain(self.instance.images().skip(1).filter_map(|(_, size)| size));
-        let own_disk = reserved.disk.max(self.own_disk_size());
+        let own_disk = own_disk.max(self.own_disk_size());
         let disk = other_sizes.fold(own_disk.0, |sum, size| sum.saturating_add(size.0));
-        (reserved.vcpus, reserved.memory, Mib(disk))
+        (vcpus, memory, Mib(disk))
     }
 
     /// Returns whether the instance's host answers, and has set aside what a refill would overwrite.

@@ -169,6 +169,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             behavior: None,
             restore_delay_s: None,
             start_priority: protected.then_some(1),
+            awaits_lesson: false,
         },
     );
     prop::option::weighted(0.2, options)

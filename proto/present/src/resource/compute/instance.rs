@@ -30,6 +30,9 @@ pub fn state(instance: &Instance) -> Value {
         InstanceState::Running if !instance.node_reachable => {
             Value::new("running?", Tone::Warning).detail("unconfirmed: its host is unreachable")
         }
+        InstanceState::Running if crate::room::is_waiting(instance) => {
+            Value::new("pending", Tone::Busy)
+        }
         _ if instance.is_asleep() => Value::new("asleep", Tone::Neutral),
         state => Value::new(word(state), tone(state)),
     }
@@ -220,6 +223,7 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
             Heading::new("moving").terminal_only(),
             moving,
         );
+    let fields = crate::room::describe(fields, instance);
     let fields = with_drives(crate::sleep::describe(fields, instance), instance, volumes);
     let group = Value::link(
         &instance.scaling_group_id,

@@ -58,5 +58,16 @@ impl View for InstanceType {
                 ""
             },
         )
+        .with(
+            Heading::new("RELEASES MEMORY").if_used(),
+            if self.releases_memory { "yes" } else { "" },
+        )
+        .with(
+            Heading::new("DEVICES").if_used(),
+            self.devices
+                .as_ref()
+                .map(crate::room::devices)
+                .unwrap_or_default(),
+        )
     }
 }

@@ -16,6 +16,7 @@ use crate::pages::billing::bill::cost;
 use crate::pages::choice;
 use crate::pages::compute::lab;
 use crate::pages::compute::scaling_group::setting::instance_type;
+use crate::pages::compute::timetable;
 use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form, Part, Problem, Tone, for_browser};
 use crate::visit::Visit;
@@ -103,6 +104,9 @@ async fn fields(visit: &Visit) -> Result<Vec<Field>> {
         instance_type(visit, "The template's default").await?,
     ];
     fields.extend(lab);
+    if visit.parameter("class").is_empty() {
+        fields.extend(timetable::optional_fields(visit));
+    }
     fields.extend(settings::fields(visit, Purpose::Class).await?);
     let roster_choices = [
         Field::text("email_column", "Column of addresses or user names")
@@ -170,6 +174,7 @@ async fn plan(visit: &Visit) -> Result<(ClassSpec, ClassPlan)> {
         team_column: visit.get("team_column"),
         domain: visit.get("domain"),
         renames: renames(visit)?,
+        hours: timetable::read(visit)?,
     };
     let request = PlanClassRequest {
         spec: Some(spec.clone()),

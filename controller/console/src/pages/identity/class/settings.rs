@@ -14,7 +14,7 @@ use crate::view::{Choice, Field};
 use crate::visit::{Visit, now_ms};
 
 /// The name, label and flag of each part of the quota.
-const QUOTA_FIELDS: [(&str, &str, &str); 10] = [
+const QUOTA_FIELDS: [(&str, &str, &str); 11] = [
     ("instances", "Most servers", "--instances"),
     ("vcpus", "Most vCPUs", "--vcpus"),
     ("memory_mib", "Most memory (MiB)", "--memory-mib"),
@@ -25,6 +25,7 @@ const QUOTA_FIELDS: [(&str, &str, &str); 10] = [
     ("addresses", "Most public addresses", "--addresses"),
     ("exposed_ports", "Most exposed ports", "--exposed-ports"),
     ("names", "Most web addresses", "--names"),
+    ("devices", "Most GPUs and other devices", "--devices"),
 ];
 
 /// What the form is for, which decides the required fields and the meaning of an empty one.
@@ -123,6 +124,7 @@ pub fn copy_from(child: &Child, field: Field) -> Field {
         "addresses" if quota.addresses > 0 => field.initially(quota.addresses),
         "exposed_ports" if quota.exposed_ports > 0 => field.initially(quota.exposed_ports),
         "names" if quota.names > 0 => field.initially(quota.names),
+        "devices" if quota.devices > 0 => field.initially(quota.devices),
         _ => field,
     }
 }
@@ -168,5 +170,6 @@ pub fn quota(visit: &Visit) -> Result<ChildQuota> {
         image_mib: visit.parse("image_mib", parse_size)?,
         exposed_ports: visit.parse("exposed_ports", parse_count)?,
         names: visit.parse("names", parse_count)?,
+        devices: visit.parse("devices", parse_count)?,
     })
 }

@@ -1,10 +1,11 @@
 //! Validates what a teacher asks for, and turns the roster into seats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_proto::v1;
 use nube_state::cluster::version;
 use nube_state::compute::lab::{Definition, Lab};
+use nube_state::compute::timetable::{Period, Week};
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::child::seat::{Attendee, Seat};
 use nube_state::identity::child::{parent, template};
@@ -12,9 +13,7 @@ use nube_state::site::site;
 use nube_state::storage::image::OfferImage;
 use nube_state::{Command, Image, Quota, State};
 use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
-use nube_types::{LabId, Mib};
-use nube_types::{Name, ProjectId};
-use std::collections::BTreeSet;
+use nube_types::{LabId, Mib, Name, ProjectId};
 use tonic::Status;
 
 use crate::api::compute::lab::up;
@@ -26,6 +25,7 @@ use crate::api::warning;
 use crate::auth::Caller;
 use crate::context::Context;
 use crate::wire::roster::{self, Row};
+use crate::wire::timetable;
 use crate::wire::{field, status};
 
 /// A roster has at most this many people.
@@ -36,6 +36,8 @@ pub struct Spec {
     pub class: Name,
     pub seats: Vec<Seat>,
     pub limits: Limits,
+    /// The hours that the request sets.
+    pub hours: Option<(Week, Period)>,
     /// A launch in the parent for each server of a seat. They stand for those in the children.
     pub launches: Vec<ValidatedLaunch>,
     /// The command that offers the template to the children, unless they can use it already.
@@ -112,6 +114,10 @@ impl Spec {
             class,
             seats: seats(roster.rows, &empty_seat)?,
             limits,
+            hours: request
+                .hours
+                .map(|hours| timetable::read(&hours, state.time))
+                .transpose()?,
             launches,
             offer: offer(state, parent, image)?,
             invites: request.invite || site::current(state).provider.is_none(),

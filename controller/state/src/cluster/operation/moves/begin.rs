@@ -5,19 +5,18 @@ use nube_types::ability::Ability;
 use nube_types::limits::MOVES_PER_HOST_MAX;
 use nube_types::{InstanceId, Mib, NodeId, OperationId, ProjectId, VolumeId};
 
+pub use super::load::{Load, load};
 use super::{Move, Step};
 use crate::cluster::event::Note;
 use crate::cluster::node::{Node, NodeUse};
-use crate::cluster::operation::Subject;
-use crate::cluster::operation::{self, Operation, Work};
+use crate::cluster::operation::{self, Operation, Subject, Work};
 use crate::compute::instance::admission::{self, Action, Condition};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
+use crate::compute::room::{self, grant::Grant};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
 use crate::storage::backup::Origin;
-use crate::storage::image::Image;
-use crate::storage::loss::OwnDisk;
 use crate::storage::volume::{self, Volume};
 use crate::storage::{restore, stray};
 
@@ -67,6 +66,8 @@ fn queued(from: NodeId, to: Option<NodeId>, is_live: bool, volumes: Vec<VolumeId
         source_owes: false,
         target_owes: false,
         hibernates: false,
+        is_asleep: false,
+        for_room: None,
     })
 }
 
@@ -82,6 +83,26 @@ pub fn operation_of(state: &State, command: &MoveInstance, instance: &Instance) 
         by_operator: command.by_operator,
         ..Operation::new(state, command.operation, subject, work)
     }
+}
+
+/// Returns the queued move of a waiting instance to the host of its grant.
+pub fn for_room(state: &State, grant: &Grant, instance: &Instance, devices: Vec<u32>) -> Operation {
+    let command = MoveInstance {
+        operation: grant.operation,
+        project: instance.project,
+        instance: instance.id,
+        to: Some(grant.host),
+        is_cold: true,
+        by_operator: true,
+    };
+    let mut operation = operation_of(state, &command, instance);
+    let (.., disk) = load(state, &operation).size;
+    if let Work::Move(work) = &mut operation.work {
+        (work.vcpus, work.memory, _) = instance.running_size();
+        work.disk = disk;
+        work.for_room = Some(devices);
+    }
+    operation
 }
 
 /// Returns the move of one volume, if it has a host. A move without a target is part of an
@@ -136,6 +157,11 @@ pub fn check<'a>(state: &'a State, command: &MoveInstance) -> Result<&'a Instanc
     }
     if let Some(why) = source_problem(resource::get(state, &instance.node)?) {
         return refuse(format!("cannot be moved: its host {why}"));
+    }
+    if instance.device_need().is_some() && instance.is_up() && !command.is_cold {
+        return refuse(
+            "has a device of its host, so it cannot move live; move it with --cold".to_owned(),
+        );
     }
     if command.by_operator {
         admission::check_ignoring(state, instance, Action::Move, &[Condition::HeldAtLimit])?;
@@ -204,64 +230,6 @@ pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outc
     Ok(Outcome::Done)
 }
 
-/// What a queued move would take along now.
-pub struct Load<'a> {
-    pub instance: Option<&'a Instance>,
-    pub volumes: Vec<&'a Volume>,
-    pub is_live: bool,
-    /// The vCPUs, the memory, and the disk space including the image.
-    pub size: (u32, Mib, Mib),
-}
-
-impl Load<'_> {
-    fn disks(&self) -> impl Iterator<Item = Origin> {
-        let own_disk = self.instance.map(|instance| Origin::Instance(instance.id));
-        let volumes = self.volumes.iter().map(|volume| Origin::Volume(volume.id));
-        own_disk.into_iter().chain(volumes)
-    }
-
-    /// Returns whether one of its disks is missing, so that the target would get a blank one.
-    pub fn lacks_disk(&self) -> bool {
-        let own_disk = self.instance.and_then(|instance| instance.own_disk);
-        own_disk == Some(OwnDisk::Missing) || self.volumes.iter().any(|volume| volume.is_missing)
-    }
-}
-
-pub fn load<'a>(state: &'a State, operation: &Operation) -> Load<'a> {
-    let instance = operation.instance().and_then(|id| state.instances.get(&id));
-    let volumes: Vec<&Volume> = match operation.disk {
-        Origin::Instance(id) => volume::of_instance(state, id).collect(),
-        Origin::Volume(id) => state.volumes.get(&id).into_iter().collect(),
-    };
-    let is_running_vm = instance.is_some_and(|instance| {
-        let is_container = state
-            .images
-            .get(&instance.image)
-            .is_some_and(Image::is_for_containers);
-        !is_container
-            && instance.desired == DesiredState::Running
-            && instance.state != InstanceState::Failed
-    });
-    let reserved = instance.map(Instance::reserved);
-    let (vcpus, memory, disk) = reserved.map_or((0, Mib(0), Mib(0)), |reserved| {
-        (reserved.vcpus, reserved.memory, reserved.disk)
-    });
-    let local_mib: u64 = volumes.iter().map(|volume| volume.local_size().0).sum();
-    let image_size = instance
-        .map(crate::compute::instance::pinned::total)
-        .unwrap_or_default();
-    Load {
-        instance,
-        volumes,
-        is_live: is_running_vm && operation.as_move().is_some_and(|work| work.is_live),
-        size: (
-            vcpus,
-            memory,
-            Mib((disk.0 + local_mib).saturating_add(image_size.0)),
-        ),
-    }
-}
-
 /// Counts a queued move against a host's room, in a copy of the state that is used only for planning.
 pub fn reserve_for_plan(state: &mut State, operation: &Operation, node: NodeId) {
     let (vcpus, memory, disk) = load(state, operation).size;
@@ -285,15 +253,21 @@ pub fn moves_on(state: &State, node: NodeId) -> usize {
 
 /// Returns whether a queued move must wait, whatever its target.
 pub fn must_wait(state: &State, operation: &Operation, work: &Move) -> bool {
+    moves_on(state, work.from) >= MOVES_PER_HOST_MAX || is_occupied(state, operation)
+}
+
+/// Returns whether what a queued move would take along is changing, or is the subject of other work.
+pub fn is_occupied(state: &State, operation: &Operation) -> bool {
     let load = load(state, operation);
     let is_changing = load.instance.is_some_and(|instance| {
         let is_behind = instance.applied_generation < instance.generation;
         let is_busy = is_behind && instance.state != InstanceState::Failed;
         let is_attaching = |volume: &&Volume| {
             volume.phase() != Some(volume::Phase::Attached)
-                || (load.is_live && !volume.is_settled())
+                || ((load.is_live || load.is_asleep) && !volume.is_settled())
         };
-        is_busy || instance.state.is_transitional() || load.volumes.iter().any(is_attaching)
+        let is_transitional = instance.state.is_transitional() && !instance.awaits_start();
+        is_busy || is_transitional || load.volumes.iter().any(is_attaching)
     });
     let is_part_of_load = |subject: Origin| {
         subject == operation.disk
@@ -312,9 +286,7 @@ pub fn must_wait(state: &State, operation: &Operation, work: &Move) -> bool {
         };
         other.id != operation.id && is_part_of_load(other.disk) && other.as_move().is_none_or(owes)
     };
-    is_changing
-        || moves_on(state, work.from) >= MOVES_PER_HOST_MAX
-        || operation::open(state).any(is_in_the_way)
+    is_changing || operation::open(state).any(is_in_the_way)
 }
 
 /// Returns whether a host must finish other work before it can receive this load.
@@ -333,6 +305,9 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 pub fn can_take(state: &State, node: &Node, load: &Load<'_>) -> bool {
     let is_unsuitable_for = |instance: &Instance| {
         (restore::needs_support(state, instance) && !node.can(Ability::Restores))
+            || (load.is_asleep && !node.can(Ability::ReleasesRoom))
+            || (instance.room.is_some()
+                && !room::could_fit(node, instance.running_size(), instance.device_need()))
             || (instance.stop_timeout_s.is_some() && !node.can(Ability::ExtendsStops))
             || crate::compute::hardware::why_unsuitable(node, instance.hardware_needed()).is_some()
             || crate::network::uplink::why_unsuitable(
@@ -383,13 +358,20 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
     if has_unreachable_host || must_wait(state, &operation, queued) || is_busy(state, to, &load) {
         return Err(stale("the move must wait"));
     }
-    let (vcpus, memory, disk) = load.size;
-    if let Some(why) = target.misfit(&state.node_use(to), vcpus, memory, disk) {
+    let (vcpus, memory, disk) = match queued.for_room {
+        Some(_) => (queued.vcpus, queued.memory, queued.disk),
+        None => load.size,
+    };
+    if queued.for_room.is_none()
+        && let Some(why) = target.misfit(&state.node_use(to), vcpus, memory, disk)
+    {
         return Err(stale(&why));
     }
+    let is_off =
+        |instance: &Instance| instance.state == InstanceState::Stopped || instance.awaits_start();
     let to_stop = load
         .instance
-        .filter(|instance| !load.is_live && instance.state != InstanceState::Stopped);
+        .filter(|instance| !load.is_live && !load.is_asleep && !is_off(instance));
     let to_stop = to_stop.cloned();
     operation.work = Work::Move(Move {
         step: if to_stop.is_some() {
@@ -399,6 +381,7 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
         },
         to: Some(to),
         is_live: load.is_live,
+        is_asleep: load.is_asleep,
         volumes: load.volumes.iter().map(|volume| volume.id).collect(),
         restart: to_stop
             .as_ref()

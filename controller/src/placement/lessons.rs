@@ -1,0 +1,261 @@
+//! The room that class hours reserve. At each lesson, the servers of all classes that meet then must fit
+//! beside the instances that give no way to a lesson. Every other instance only borrows that room.
+
+use std::collections::BTreeMap;
+
+use nube_state::compute::room;
+use nube_state::compute::timetable::{Period, Week};
+use nube_state::identity::child;
+use nube_state::identity::class::Class;
+use nube_state::{Command, DesiredState, State, apply};
+use nube_types::{Mib, NodeId, ProjectId, TimestampMs};
+use tonic::Status;
+
+use crate::wire::status;
+use crate::wire::timetable::period_at;
+
+/// Timetables repeat each week.
+const WEEK_MS: u64 = 7 * 86_400_000;
+
+/// How many servers need each amount of memory and vCPUs.
+pub type Demand = BTreeMap<(Mib, u32), u64>;
+
+/// A class's claim on the hosts.
+pub struct Claim {
+    pub class: (ProjectId, String),
+    pub demand: Demand,
+    /// The start and end of its lessons in the coming week, with their lead times.
+    lessons: Vec<(TimestampMs, TimestampMs)>,
+}
+
+impl Claim {
+    pub fn new(state: &State, class: (ProjectId, String), (week, period): (&Week, Period)) -> Self {
+        let mut lessons = Vec::new();
+        let mut start = state.time;
+        let mut next = Some(period);
+        while let Some(period) = next.filter(|_| start.since_ms(state.time) <= WEEK_MS) {
+            if period.is_open && start < period.until {
+                lessons.push((start, period.until));
+            }
+            start = start.max(period.until);
+            // The loop of the timetables reports a time zone that cannot be used.
+            next = period_at(week, start)
+                .ok()
+                .filter(|next| next.until > start);
+        }
+        let demand = state
+            .classes
+            .get(&class)
+            .map(|stored| demand_of(state, stored));
+        Self {
+            class,
+            demand: demand.unwrap_or_default(),
+            lessons,
+        }
+    }
+
+    pub fn add(&mut self, (vcpus, memory, _): room::Size, count: u64) {
+        *self.demand.entry((memory, vcpus)).or_default() += count;
+    }
+
+    fn meets_at(&self, time: TimestampMs) -> bool {
+        self.lessons
+            .iter()
+            .any(|(start, end)| (*start..*end).contains(&time))
+    }
+}
+
+/// A VM with a device takes its turn in the queue, also in a class.
+fn demand_of(state: &State, class: &Class) -> Demand {
+    let mut demand = Demand::new();
+    let has_ended =
+        |project: &ProjectId| child::get(state, *project).is_some_and(child::Child::has_ended);
+    let students = class
+        .students(state)
+        .into_iter()
+        .filter(|project| !has_ended(project));
+    for instance in students.flat_map(|project| state.instances_of(project, None)) {
+        if instance.desired != DesiredState::Deleted
+            && !instance.is_aside()
+            && instance.device_need().is_none()
+        {
+            let (vcpus, memory, _) = instance.running_size();
+            *demand.entry((memory, vcpus)).or_default() += 1;
+        }
+    }
+    demand
+}
+
+/// The worst lesson of the week, if not all of its servers fit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortfall {
+    pub servers: u64,
+    pub at: TimestampMs,
+    pub classes: Vec<(ProjectId, String)>,
+}
+
+pub struct Reservations {
+    /// The memory and the vCPUs of each host that a lesson can get.
+    room: BTreeMap<NodeId, (u64, u64)>,
+    pub claims: Vec<Claim>,
+}
+
+impl Reservations {
+    /// A host that is down or drained counts, because that is meant to pass.
+    pub fn of(state: &State) -> Self {
+        let claims = state.classes.iter().filter_map(|class| {
+            let hours = class.hours.as_ref()?;
+            Some(Claim::new(
+                state,
+                (class.parent, class.name.to_string()),
+                (&hours.week, hours.period),
+            ))
+        });
+        let room = state.hosts().map(|host| {
+            let used = state.node_use(host.facts.id);
+            let memory = host
+                .memory_promised_max()
+                .0
+                .saturating_sub(used.firm_memory.0);
+            let vcpus = host
+                .vcpus_promised_max()
+                .saturating_sub(used.firm_vcpus.into());
+            (host.facts.id, (memory, vcpus))
+        });
+        Self {
+            room: room.collect(),
+            claims: claims.collect(),
+        }
+    }
+
+    pub fn shortfall(&self) -> Option<Shortfall> {
+        self.shortfall_with(&self.room)
+    }
+
+    /// Returns whether a guest that gives no way could run on the host without taking room from a lesson.
+    pub fn admit(&self, host: NodeId, (vcpus, memory, _): room::Size) -> bool {
+        let mut room = self.room.clone();
+        if let Some((free_memory, free_vcpus)) = room.get_mut(&host) {
+            *free_memory = free_memory.saturating_sub(memory.0);
+            *free_vcpus = free_vcpus.saturating_sub(vcpus.into());
+        }
+        servers(self.shortfall_with(&room).as_ref()) <= servers(self.shortfall().as_ref())
+    }
+
+    /// The most servers meet at the start of some lesson, so only those times are tried.
+    fn shortfall_with(&self, room: &BTreeMap<NodeId, (u64, u64)>) -> Option<Shortfall> {
+        let starts = self
+            .claims
+            .iter()
+            .flat_map(|claim| &claim.lessons)
+            .map(|(start, _)| *start);
+        let shortfalls = starts.map(|at| {
+            let meeting = || self.claims.iter().filter(move |claim| claim.meets_at(at));
+            let mut demand = Demand::new();
+            for (size, count) in meeting().flat_map(|claim| &claim.demand) {
+                *demand.entry(*size).or_default() += count;
+            }
+            Shortfall {
+                servers: left_over(Vec::from_iter(room.values().copied()), &demand),
+                at,
+                classes: meeting().map(|claim| claim.class.clone()).collect(),
+            }
+        });
+        shortfalls
+            .filter(|shortfall| shortfall.servers > 0)
+            .max_by_key(|shortfall| (shortfall.servers, std::cmp::Reverse(shortfall.at)))
+    }
+}
+
+fn servers(shortfall: Option<&Shortfall>) -> u64 {
+    shortfall.map_or(0, |shortfall| shortfall.servers)
+}
+
+/// Packs the servers onto the hosts, the largest first. Returns the number of those that do not fit.
+fn left_over(mut hosts: Vec<(u64, u64)>, demand: &Demand) -> u64 {
+    let mut left_over = 0;
+    for (&(Mib(memory), vcpus), &count) in demand.iter().rev() {
+        let mut unplaced = count;
+        for (free_memory, free_vcpus) in &mut hosts {
+            let placed = unplaced
+                .min(*free_memory / memory.max(1))
+                .min(*free_vcpus / u64::from(vcpus.max(1)));
+            *free_memory -= placed * memory;
+            *free_vcpus -= placed * u64::from(vcpus);
+            unplaced -= placed;
+        }
+        left_over += unplaced;
+    }
+    left_over
+}
+
+pub fn exist(state: &State) -> bool {
+    state.classes.iter().any(|class| class.hours.is_some())
+}
+
+/// Refuses a change after which more servers of a lesson would lack room than before. The caller's
+/// project learns the names of its own classes only.
+pub fn check_change(
+    before: &Reservations,
+    after: &Reservations,
+    project: ProjectId,
+) -> Result<(), Status> {
+    let Some(shortfall) = after
+        .shortfall()
+        .filter(|new| new.servers > servers(before.shortfall().as_ref()))
+    else {
+        return Ok(());
+    };
+    let (own, others): (Vec<_>, Vec<_>) = shortfall
+        .classes
+        .iter()
+        .partition(|(parent, _)| *parent == project);
+    let mut names = Vec::from_iter(own.iter().map(|(_, name)| format!("`{name}`")));
+    names.extend((!others.is_empty()).then(|| format!("{} of other projects", others.len())));
+    Err(status::no_capacity(format!(
+        "the hosts would lack room for {} at {}, when these classes meet or prepare to: {}; choose other hours, \
+         a shorter lead time, a smaller type, or one that releases its memory",
+        nube_present::text::plural(shortfall.servers as usize, "server"),
+        nube_present::text::time(shortfall.at.0),
+        names.join(", ")
+    )))
+}
+
+/// Returns whether the command can add to a lesson, or to what gives no way to one.
+fn takes_room(command: &Command) -> bool {
+    use nube_state::compute::lab::change::LabEdit;
+    use nube_state::compute::timetable::Owner;
+    match command {
+        Command::LaunchInstances(_)
+        | Command::LaunchWithVolumes(_)
+        | Command::ResizeInstance(_)
+        | Command::SetTimetable(Owner::Class(..), _) => true,
+        Command::ChangeLab(lab) => matches!(lab.change, LabEdit::Up(_)),
+        _ => false,
+    }
+}
+
+/// Refuses a client's command that would take a lesson's room.
+pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Status> {
+    if !takes_room(command) || !(exist(state) || matches!(command, Command::SetTimetable(..))) {
+        return Ok(());
+    }
+    // A command that is refused gets its own error when it is applied.
+    match apply::previewed(state, command) {
+        Ok(after) => check_change(&Reservations::of(state), &Reservations::of(&after), project),
+        Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn servers_are_packed_host_by_host_within_both_memory_and_vcpus() {
+        let demand = Demand::from([((Mib(600), 1), 2), ((Mib(300), 1), 3)]);
+        assert_eq!(left_over(vec![(1200, 8), (900, 8)], &demand), 0);
+        assert_eq!(left_over(vec![(1100, 8), (1100, 8)], &demand), 1);
+        assert_eq!(left_over(vec![(9000, 2), (9000, 1)], &demand), 2);
+    }
+}

@@ -1,0 +1,199 @@
+//! The leader's loops that give room to waiting instances, and follow the hosts' devices.
+//!
+//! The queue is served in its order. An instance that fits nowhere does not hold up those behind it,
+//! unless it is of a lesson for which room is being cleared.
+
+mod outlook;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use nube_proto::host::is_older_qemu;
+use nube_scheduler::Fleet;
+use nube_state::cluster::operation::moves::begin;
+use nube_state::compute::room::grant::{self, Change, Grant};
+use nube_state::compute::room::{self, queue};
+use nube_state::{Command, Instance, Node, Operation, State};
+use nube_types::limits::TICK_MS;
+use nube_types::{Mib, NodeId, OperationId};
+
+use self::outlook::{Outlook, Prospect};
+use super::moves::{self, Facts};
+use super::{leading_term, propose, propose_or_rest};
+use crate::context::SharedContext;
+use crate::placement::lessons::{self, Reservations};
+use crate::placement::{self, devices};
+
+struct Planner<'a> {
+    facts: &'a dyn Facts,
+    /// It is worked out at its first use.
+    reservations: std::cell::OnceCell<Reservations>,
+}
+
+/// Returns the move that would take a waiting instance to any other host.
+fn some_move(state: &State, instance: &Instance) -> Operation {
+    let anywhere = Grant {
+        instance: instance.id,
+        host: instance.node,
+        operation: OperationId(0),
+    };
+    begin::for_room(state, &anywhere, instance, Vec::new())
+}
+
+impl Planner<'_> {
+    /// Returns whether the instance could run on the host, if that had room.
+    fn suits(&self, state: &State, instance: &Instance, planned: &Operation, host: &Node) -> bool {
+        (host.facts.id == instance.node || self.can_move(state, instance, planned, host))
+            && self.spares_lessons(state, instance, host.facts.id)
+    }
+
+    fn can_move(&self, state: &State, instance: &Instance, planned: &Operation, to: &Node) -> bool {
+        let Some(from) = state
+            .nodes
+            .get(&instance.node)
+            .filter(|_| grant::is_target(state, to, planned))
+        else {
+            return false;
+        };
+        let loses_memory = instance.sleeps_without_room()
+            && (moves::incompatibility(from, to, self.facts).is_some()
+                || is_older_qemu(&to.facts.hypervisor_version, &from.facts.hypervisor_version)
+                || self.facts.lacks_cpu_feature(from.facts.id, to.facts.id));
+
+        // The scheduler knows the rules of zones and isolation. The move itself waits for evictions.
+        let host = nube_scheduler::Host {
+            ready: true,
+            ..placement::host(state, to)
+        };
+        let request = placement::elsewhere(state, instance, (0, Mib(0), Mib(0)));
+        !loses_memory && Fleet::new([host]).place(&request).is_some()
+    }
+
+    /// An instance that gives no way to lessons must leave them their room.
+    fn spares_lessons(&self, state: &State, instance: &Instance, host: NodeId) -> bool {
+        let is_firm = instance.room.as_ref().is_some_and(|room| room.is_firm);
+        if !is_firm || !lessons::exist(state) {
+            return true;
+        }
+        let reservations = self.reservations.get_or_init(|| Reservations::of(state));
+        reservations.admit(host, instance.running_size())
+    }
+
+    /// Returns the instance's own host if that has room, and else the one with the most free memory.
+    fn choose(&self, state: &State, instance: &Instance) -> Option<NodeId> {
+        let planned = some_move(state, instance);
+        let fits = |host: &&Node| {
+            grant::has_room(state, host, instance) && self.suits(state, instance, &planned, host)
+        };
+        if state.nodes.get(&instance.node).filter(fits).is_some() {
+            return Some(instance.node);
+        }
+        let free_memory = |host: &&Node| {
+            host.memory_promised_max()
+                .0
+                .saturating_sub(state.node_use(host.facts.id).memory.0)
+        };
+        state
+            .hosts()
+            .filter(fits)
+            .max_by_key(free_memory)
+            .map(|host| host.facts.id)
+    }
+
+    /// Returns a grant for each of the group, or none. The largest choose first.
+    fn grant_all(
+        &self,
+        state: &State,
+        group: &[&Instance],
+        new_id: &mut dyn FnMut() -> OperationId,
+    ) -> Option<Vec<Grant>> {
+        let mut staged = std::borrow::Cow::Borrowed(state);
+        let mut grants = Vec::new();
+        for instance in group {
+            let host = self.choose(&staged, instance)?;
+            let grant = Grant {
+                instance: instance.id,
+                host,
+                operation: new_id(),
+            };
+            // A refusal means that the instance cannot move yet.
+            grant::apply(staged.to_mut(), &grant).ok()?;
+            grants.push(grant);
+        }
+        Some(grants)
+    }
+}
+
+/// Returns the next grant, or the instances that must give their room up. No I/O.
+pub fn next(
+    state: &State,
+    facts: &dyn Facts,
+    new_id: &mut dyn FnMut() -> OperationId,
+) -> Option<Command> {
+    let planner = Planner {
+        facts,
+        reservations: std::cell::OnceCell::new(),
+    };
+    let mut outlook = Outlook::new(state);
+    let mut considered = BTreeSet::new();
+    let mut is_clearing_for_lesson = false;
+    for waiting in queue::in_order(state) {
+        let is_lesson = room::is_in_lesson(state, waiting);
+        if considered.contains(&waiting.id) || (is_clearing_for_lesson && !is_lesson) {
+            continue;
+        }
+        let mut group = grant::group_of(state, waiting);
+        group.sort_by_key(|member| std::cmp::Reverse(member.running_size().1));
+        considered.extend(group.iter().map(|member| member.id));
+        if group.is_empty() {
+            continue;
+        }
+        if let Some(grants) = planner.grant_all(state, &group, new_id) {
+            return Some(Command::ChangeRoom(Change::Grant(grants)));
+        }
+        match outlook.plan(&planner, &group, is_lesson) {
+            Prospect::Vacate(ids) => return Some(Command::ChangeRoom(Change::Vacate(ids))),
+            Prospect::Clearing => is_clearing_for_lesson |= is_lesson,
+            Prospect::None => {}
+        }
+    }
+    None
+}
+
+pub async fn run(context: SharedContext) {
+    let mut views = context.views.clone();
+    let mut new_id = || OperationId(rand::random());
+    while views.changed().await {
+        let state = views.take();
+        let begun = Instant::now();
+        let command = leading_term(&context)
+            .and_then(|term| Some((term, next(&state, &context.agents, &mut new_id)?)));
+        drop(state);
+        propose_or_rest(&context, command, begun).await;
+    }
+}
+
+/// Records where each offered device is now, and whether a VM can have it.
+pub async fn follow_devices(context: SharedContext) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+        let Some(term) = leading_term(&context) else {
+            continue;
+        };
+        let mut commands = Vec::new();
+        for host in context
+            .views
+            .now()
+            .hosts()
+            .filter(|host| !host.devices.is_empty())
+        {
+            if let Some(reported) = context.agents.health(host.facts.id).pci_devices {
+                commands.extend(devices::observations(host, &reported));
+            }
+        }
+        for command in commands {
+            // A failure is logged, and the next round plans again.
+            propose(&context, term, command).await.ok();
+        }
+    }
+}
