@@ -27,8 +27,8 @@ use crate::fixture::{self, PROJECT, at_ms};
 use crate::storage::restore::cloud::Cloud;
 use crate::storage::restore::{HOME, MINUTE_MS, VM, loss};
 
-const HOUR_MS: u64 = 60 * MINUTE_MS;
-const DAY_MS: u64 = 24 * HOUR_MS;
+pub const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub const DAY_MS: u64 = 24 * HOUR_MS;
 
 fn term() -> Cloud {
     let mut cloud = Cloud::in_class();
@@ -60,11 +60,11 @@ pub fn collect(id: u64, deadline_ms: u64) -> Command {
     change(ClassEdit::Collect(collection(id, deadline_ms)))
 }
 
-fn class_owner() -> Owner {
+pub fn class_owner() -> Owner {
     Owner::Class(TEACHER, fixture::name(CLASS))
 }
 
-fn week(is_binding: bool) -> Week {
+pub fn week(is_binding: bool) -> Week {
     Week {
         zone: "UTC".to_owned(),
         lessons: vec![Lesson {
@@ -76,7 +76,7 @@ fn week(is_binding: bool) -> Week {
     }
 }
 
-fn period(is_open: bool, until_ms: u64) -> Period {
+pub fn period(is_open: bool, until_ms: u64) -> Period {
     Period {
         is_open,
         until: at_ms(until_ms),

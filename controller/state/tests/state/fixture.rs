@@ -8,6 +8,7 @@ pub mod groups;
 pub mod lab;
 pub mod networks;
 pub mod recorded;
+pub mod room;
 pub mod routes;
 pub mod settings;
 pub mod site;

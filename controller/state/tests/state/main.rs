@@ -12,6 +12,7 @@ mod lab;
 mod limits;
 mod property;
 mod published_name;
+mod room;
 mod routes;
 mod script;
 mod segment;

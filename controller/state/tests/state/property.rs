@@ -10,6 +10,7 @@
 mod closure;
 mod groups;
 mod networks;
+mod room;
 mod routes;
 mod settings;
 mod storage;
@@ -314,6 +315,7 @@ fn is_internal(command: &Command) -> bool {
             | Command::ReportTask(..)
             | Command::SurveyLinks(_)
             | Command::ReportSleep(_)
+            | Command::ChangeRoom(_)
     ) || storage::is_internal(command)
 }
 
@@ -528,6 +530,7 @@ fn command() -> impl Strategy<Value = Command> {
         6 => groups::command(),
         3 => storage::command(),
         8 => routes::command(),
+        3 => room::command(),
     ]
 }
 
@@ -552,6 +555,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         1 => storage::sequence(),
         1 => storage::restores(),
         1 => routes::sequence(),
+        1 => room::sequence(),
         1 => Just(fixture::recorded::by_version()[1].clone()),
         1 => Just(billing::settings()),
         1 => Just([billing::closing(), billing::corrections()].concat()),

@@ -4,7 +4,7 @@ use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::timetable::Owner;
 use nube_state::{Command, DesiredState, HostFailurePolicy};
-use nube_types::InstanceId;
+use nube_types::{InstanceId, OperationId};
 
 use super::{DAY_MS, HOUR_MS, class_owner, period, set_hours, term, week};
 use crate::fixture::{self, PROJECT, at_ms};
@@ -44,6 +44,7 @@ fn nothing_runs_between_binding_lessons_and_everything_starts_for_the_next() {
     cloud.done(advance(class_owner(), HOUR_MS, true, 2 * HOUR_MS));
     cloud.lead(0);
     cloud.report_sleep(false);
+    cloud.done(fixture::room::grant(&[(late, HOME)], OperationId(1)));
     cloud.settle();
     for id in [VM, late] {
         assert_eq!(cloud.billed_s(id).last(), Some(&(3_600, None)), "{id}");

@@ -169,7 +169,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             behavior: None,
             restore_delay_s: None,
             start_priority: protected.then_some(1),
-            awaits_lesson: false,
+            awaits_lesson: public_address == Some(false) && protected,
         },
     );
     prop::option::weighted(0.2, options)

@@ -56,7 +56,7 @@ fn applied(volume: VolumeId, generation: u64) -> VolumeResult {
 }
 
 fn obeyed(instance: &Instance) -> Observed {
-    let state = match instance.desired {
+    let state = match instance.desired_on_host() {
         DesiredState::Running => InstanceState::Running,
         DesiredState::Stopped => InstanceState::Stopped,
         DesiredState::Deleted => InstanceState::Deleted,
