@@ -1,12 +1,12 @@
 //! The PCI devices of hosts, and the VMs that take turns at them.
 
 use nube_state::cluster::node::device;
-use nube_state::command::{MoveInstance, PowerAction};
+use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::instance_type::Devices;
 use nube_state::{Command, DesiredState, InstanceState, InstanceType, Reason};
+use nube_types::InstanceId;
 use nube_types::limits::{DEVICE_WARNING_MS, DEVICES_PER_HOST_MAX};
-use nube_types::{InstanceId, OperationId};
 
 use super::{Cloud, FIRST, SECOND, THIRD, empty};
 use crate::fixture::room::{self, CARD, GPU, HALF, SECOND_CARD, TURN_S, observe, offer, withdraw};
@@ -48,17 +48,6 @@ fn is_warned(cloud: &Cloud, id: InstanceId) -> bool {
         .room
         .as_ref()
         .is_some_and(|room| room.stops_at.is_some())
-}
-
-fn move_first(is_cold: bool) -> Command {
-    Command::MoveInstance(MoveInstance {
-        operation: OperationId(1),
-        project: PROJECT,
-        instance: FIRST,
-        to: Some(SPARE),
-        is_cold,
-        by_operator: true,
-    })
 }
 
 #[test]
@@ -190,7 +179,11 @@ fn a_vm_whose_device_vanishes_during_its_start_waits_for_another() {
     cloud.grant(FIRST, HOME);
     cloud.done(observe(HOME, 0, CARD, VANISHED));
     assert!(cloud.instance(FIRST).awaits_start());
+    // Its guest may run until the host has confirmed the stop.
+    cloud.refuses(withdraw(HOME, CARD), "stop that first");
+    assert_ne!(cloud.memory_used_mib(HOME), 0);
     cloud.settle();
+    assert_eq!(cloud.memory_used_mib(HOME), 0);
     cloud.refuses_grant(&[(FIRST, HOME)], "the room is gone");
     assert_eq!(cloud.billed_s(FIRST), []);
 
@@ -217,10 +210,10 @@ fn a_vm_with_a_device_neither_sleeps_nor_moves_live() {
         cloud.sleep_command(FIRST, Request::Sleep),
         "cannot sleep; stop it instead",
     );
-    cloud.refuses(move_first(false), "move it with --cold");
+    cloud.refuses(room::move_to(FIRST, SPARE, false), "move it with --cold");
 
-    cloud.done(move_first(true));
-    cloud.complete_move(OperationId(1), SPARE);
+    cloud.done(room::move_to(FIRST, SPARE, true));
+    cloud.complete_move(room::MOVE, SPARE);
     assert_eq!(cloud.waiting(), [FIRST]);
     assert_eq!(device::users(cloud.state(), HOME).count(), 0);
     cloud.grant(FIRST, SPARE);

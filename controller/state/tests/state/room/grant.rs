@@ -181,6 +181,31 @@ fn a_target_that_dies_costs_neither_the_place_nor_the_saved_memory() {
     }
 }
 
+#[test]
+fn a_cold_move_of_a_running_vm_keeps_its_room_for_the_restart() {
+    let mut cloud = crowded();
+    cloud.done(room::move_to(FIRST, SPARE, true));
+    cloud.complete_move(room::MOVE, SPARE);
+    assert_eq!(cloud.instance(FIRST).state, InstanceState::Running);
+    assert_eq!(cloud.memory_used_mib(SPARE), RUNNING_MIB);
+    cloud.grant(SECOND, HOME);
+}
+
+#[test]
+fn an_operators_move_of_a_sleeping_vm_neither_wakes_it_nor_takes_room() {
+    let mut cloud = empty();
+    cloud.run_on_home(PROJECT, FIRST, WHOLE);
+    cloud.sleep_and_release(FIRST);
+    cloud.done(room::move_to(FIRST, SPARE, false));
+    cloud.complete_move(room::MOVE, SPARE);
+    let moved = cloud.instance(FIRST);
+    assert!(moved.node == SPARE && moved.sleeps_without_room());
+    assert_eq!(
+        (cloud.open_request(FIRST), cloud.memory_used_mib(SPARE)),
+        (None, 0)
+    );
+}
+
 /// [`PC`] and [`ROUTER`] wait on [`HOME`], and need all of it.
 fn waiting_lab() -> Cloud {
     let mut up = lab::whole(HOME);

@@ -1,11 +1,12 @@
 //! The wait for room: its order, its bill and its end.
 
+use nube_state::billing::budget::Action;
 use nube_state::command::{LaunchInstances, PowerAction};
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::room::queue;
 use nube_state::{Command, DesiredState, HostFailurePolicy, InstanceState, Reason, codec};
 use nube_types::limits::ROOM_WAIT_MS;
-use nube_types::{InstanceId, OperationId};
+use nube_types::{InstanceId, Nanos, OperationId};
 
 use super::{FIRST, RUNNING_MIB, SECOND, crowded, crowded_with_sleeper, empty};
 use crate::class::HOUR_MS;
@@ -165,6 +166,36 @@ fn an_instance_that_is_replaced_during_its_wait_keeps_its_place() {
     cloud.grant(FIRST, SPARE);
     cloud.settle();
     assert_eq!(cloud.billed_s(FIRST), [(1, None)]);
+}
+
+#[test]
+fn a_vm_that_sleeps_without_room_gets_room_to_shut_down_only_on_its_own_host() {
+    let mut cloud = crowded_with_sleeper();
+    cloud.done(cloud.power_command(SECOND, PowerAction::Stop));
+    cloud.refuses_grant(&[(SECOND, SPARE)], "cannot move there now");
+    cloud.done(cloud.power_command(FIRST, PowerAction::Stop));
+    let off = fixture::observed(
+        FIRST,
+        InstanceState::Stopped,
+        cloud.instance(FIRST).generation,
+    );
+    cloud.report(HOME, vec![off], false);
+    cloud.grant(SECOND, HOME);
+    cloud.answer(SECOND, false);
+    assert_eq!(cloud.memory_used_mib(HOME), RUNNING_MIB);
+    cloud.settle();
+    assert_eq!((cloud.memory_used_mib(HOME), cloud.waiting()), (0, vec![]));
+}
+
+#[test]
+fn a_spending_limit_ends_the_wait() {
+    for mut cloud in [crowded(), crowded_with_sleeper()] {
+        cloud.done(billing::budget(Nanos(1_000_000), &[(100, Action::Stop)]));
+        assert_eq!(cloud.waiting(), [SECOND]);
+        cloud.lead(HOUR_MS);
+        cloud.settle();
+        cloud.assert_stopped_for(SECOND, Reason::SpendingLimit);
+    }
 }
 
 #[test]
