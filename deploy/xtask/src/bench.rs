@@ -94,6 +94,8 @@ enum Name {
     Neighbors,
     /// From the first packet to the first byte of a sleeping instance, compared with a plain QEMU
     Sleep,
+    /// A wake that must move, compared with a plain copy of its files and a local wake
+    Room,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
     Billing,
     /// Setting a budget and reading a page of usage, after a long and after a short history
@@ -106,7 +108,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 30] = [
+const ALL: [Name; 31] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -132,6 +134,7 @@ const ALL: [Name; 30] = [
     Name::Names,
     Name::Neighbors,
     Name::Sleep,
+    Name::Room,
     Name::Billing,
     Name::Ledger,
     Name::Console,
@@ -167,6 +170,7 @@ impl Name {
             Self::Names => "names",
             Self::Neighbors => "neighbors",
             Self::Sleep => "sleep",
+            Self::Room => "room",
             Self::Billing => "billing",
             Self::Ledger => "ledger",
             Self::Console => "console",
@@ -259,6 +263,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Class,
         Name::Names,
         Name::Sleep,
+        Name::Room,
         Name::Console,
         Name::Ec2,
     ];
@@ -273,6 +278,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Names,
         Name::Neighbors,
         Name::Sleep,
+        Name::Room,
     ];
     let own = env::current_exe().context("find this program")?;
     let image = |name| process::run(Command::new(&own).args(["image", name]).current_dir(root));

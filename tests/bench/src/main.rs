@@ -37,6 +37,7 @@ mod names;
 mod neighbors;
 mod network;
 mod remote_ports;
+mod room;
 mod scale;
 mod scaling_group;
 mod simulated;
@@ -79,6 +80,8 @@ enum Part {
     Restore,
     Migration,
     Sleep,
+    /// A wake that must move, against a plain copy of its files and a local wake
+    Room,
     Network,
     Mutations,
     Failover,
@@ -119,6 +122,7 @@ fn main() -> anyhow::Result<()> {
         Part::Restore => backups::run_restore(args.quick)?,
         Part::Migration => migration::run(args.quick)?,
         Part::Sleep => sleep::run(args.quick)?,
+        Part::Room => room::run(args.quick)?,
         Part::Network => network::run(args.quick)?,
         Part::Mutations => runtime.block_on(mutations::run(args.quick))?,
         Part::Failover => runtime.block_on(failover::run(args.quick))?,

@@ -29,8 +29,8 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
     cloud.import("micro-container")?;
     let rule = "security-group add-rule default --protocol tcp --port 22 --from 0.0.0.0/0";
     cloud.ctl(&Vec::from_iter(rule.split(' ')))?;
-    let vm = launch(cloud, "micro", "vm")?;
-    let container = launch(cloud, "micro-container", "box")?;
+    let vm = launch(cloud, &["micro"], "vm")?;
+    let container = launch(cloud, &["micro-container"], "box")?;
     let recipe = Recipe::of(&cloud.json(&["show", "vm"])?)?;
     let dir = &cloud.scratch().join("bare");
     sleep(cloud, "vm")?;
@@ -65,8 +65,8 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
 }
 
 /// Launches an instance, and returns the public address of its SSH server.
-fn launch(cloud: &Cloud, image: &str, name: &str) -> Result<SocketAddr> {
-    cloud.ctl(&["launch", image, "--name", name, "--cold"])?;
+pub fn launch(cloud: &Cloud, image_and_options: &[&str], name: &str) -> Result<SocketAddr> {
+    cloud.ctl(&[&["launch", "--name", name, "--cold"], image_and_options].concat())?;
     // With a guest agent, a wake includes setting the clock.
     eventually("exec works", LIMIT, || as_root(cloud, name, "true"))?;
     let port = cloud.json(&["expose", name, "22"])?;
@@ -77,7 +77,7 @@ fn launch(cloud: &Cloud, image: &str, name: &str) -> Result<SocketAddr> {
     Ok(to)
 }
 
-fn sleep(cloud: &Cloud, name: &str) -> Result<()> {
+pub fn sleep(cloud: &Cloud, name: &str) -> Result<()> {
     let id = text(&cloud.json(&["sleep", name])?, "id")?;
     eventually("no QEMU runs", LIMIT, || {
         ensure!(guest_of(&id).is_err(), "one runs");
@@ -85,7 +85,7 @@ fn sleep(cloud: &Cloud, name: &str) -> Result<()> {
     })
 }
 
-fn first_byte_ms(to: SocketAddr, begun: Instant) -> Result<f64> {
+pub fn first_byte_ms(to: SocketAddr, begun: Instant) -> Result<f64> {
     let mut stream = TcpStream::connect_timeout(&to, LIMIT)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.read_exact(&mut [0])?;

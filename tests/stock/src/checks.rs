@@ -3,6 +3,7 @@
 pub mod catalog;
 pub mod containers;
 pub mod data_disk;
+pub mod device;
 pub mod firewall;
 pub mod guests;
 pub mod init;

@@ -26,6 +26,21 @@ const CPU: &str = "qemu64,+svm,+npt,+rdrand,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,
 const KERNEL_OPTIONS: &str = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off \
     cryptomgr.notests quiet systemd.journald.forward_to_console=1";
 
+/// The IOMMU must be the first device. The root port gives the disk a group of its own.
+const SPARE_DEVICE: [&str; 10] = [
+    "-machine",
+    "kernel-irqchip=split",
+    "-device",
+    "intel-iommu,intremap=on,caching-mode=on",
+    "-device",
+    "pcie-root-port,id=slot,chassis=1",
+    "-drive",
+    "file=spare.raw,format=raw,if=none,id=spare",
+    "-device",
+    "nvme,bus=slot,drive=spare,serial=spare",
+];
+const SPARE_DISK_BYTES: u64 = 16 << 20;
+
 /// One end of an Ethernet link between two hosts, carried by UDP on loopback.
 #[derive(Debug, Clone, Copy)]
 pub struct Lan {
@@ -63,6 +78,8 @@ pub struct Hardware {
     pub lan: Option<Lan>,
     /// A negative number sets the clock back.
     pub clock_days_ahead: i32,
+    /// Whether it has an IOMMU, and an NVMe disk that a VM can be given.
+    pub has_spare_device: bool,
 }
 
 pub struct Host {
@@ -88,6 +105,7 @@ impl Host {
         overlay.args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"]);
         overlay.arg(base.join("disk.raw")).arg("disk.qcow2");
         run(overlay.current_dir(&directory))?;
+        File::create(directory.join("spare.raw"))?.set_len(SPARE_DISK_BYTES)?;
         let mut host = Self {
             name,
             hardware,
@@ -134,7 +152,13 @@ impl Host {
         qemu.args(["-chardev", "file,id=serial,path=serial.log,append=on"]);
         qemu.arg("-kernel").arg(self.base.join("kernel"));
         qemu.arg("-initrd").arg(self.base.join("initrd"));
-        qemu.args(["-append", KERNEL_OPTIONS, "-device", "virtio-rng-pci"]);
+        if self.hardware.has_spare_device {
+            qemu.args(SPARE_DEVICE)
+                .args(["-append", &format!("{KERNEL_OPTIONS} intel_iommu=on")]);
+        } else {
+            qemu.args(["-append", KERNEL_OPTIONS]);
+        }
+        qemu.args(["-device", "virtio-rng-pci"]);
         // With `cache=unsafe` a flush still reaches the build machine's page cache, so
         // flushed data survives when QEMU is killed.
         qemu.args(["-drive", "file=disk.qcow2,if=virtio,cache=unsafe"]);

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use nube_stock_tests::checks::{
-    catalog, containers, data_disk, firewall, guests, init, join, moves, neighbor, power, sleep,
-    upkeep, uplink,
+    catalog, containers, data_disk, device, firewall, guests, init, join, moves, neighbor, power,
+    sleep, upkeep, uplink,
 };
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
 
@@ -11,6 +11,7 @@ const ONLINE: Hardware = Hardware {
     online: true,
     lan: None,
     clock_days_ahead: 0,
+    has_spare_device: false,
 };
 
 #[test]
@@ -52,6 +53,22 @@ fn debian_12_loses_its_data_disk_and_then_its_machine() -> Result<()> {
         data_disk::machine_is_replaced(host, new)
     })?;
     test.check("bill", new, guests::bill_is_exact);
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock"]
+fn two_projects_take_turns_at_a_device_under_kvm() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let hardware = Hardware {
+        has_spare_device: true,
+        ..Hardware::default()
+    };
+    let host = &mut test.host("h1", Release::Debian12, hardware)?;
+    test.require("copy the images", host, guide::seed_images)?;
+    test.require("guide: the first host", host, guide::first_host)?;
+    test.require("offer a device", host, device::is_offered)?;
+    test.require("take turns", host, device::two_projects_take_turns)?;
     test.finish()
 }
 

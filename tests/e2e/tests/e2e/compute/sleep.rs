@@ -5,6 +5,7 @@ mod faults;
 mod limit;
 mod operations;
 mod policy;
+mod room;
 mod traffic;
 
 use std::cell::Cell;
