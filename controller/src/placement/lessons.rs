@@ -133,13 +133,15 @@ impl Reservations {
     }
 
     /// Returns whether a guest that gives no way could run on the host without taking room from a lesson.
-    pub fn admit(&self, host: NodeId, (vcpus, memory, _): room::Size) -> bool {
+    pub fn admit(&self, host: NodeId, size: room::Size) -> bool {
         let mut room = self.room.clone();
-        if let Some((free_memory, free_vcpus)) = room.get_mut(&host) {
-            *free_memory = free_memory.saturating_sub(memory.0);
-            *free_vcpus = free_vcpus.saturating_sub(vcpus.into());
-        }
+        subtract(&mut room, host, size);
         servers(self.shortfall_with(&room).as_ref()) <= servers(self.shortfall().as_ref())
+    }
+
+    /// Counts a planned guest that gives no way to lessons.
+    pub fn take(&mut self, host: NodeId, size: room::Size) {
+        subtract(&mut self.room, host, size);
     }
 
     /// The most servers meet at the start of some lesson, so only those times are tried.
@@ -164,6 +166,13 @@ impl Reservations {
         shortfalls
             .filter(|shortfall| shortfall.servers > 0)
             .max_by_key(|shortfall| (shortfall.servers, std::cmp::Reverse(shortfall.at)))
+    }
+}
+
+fn subtract(room: &mut BTreeMap<NodeId, (u64, u64)>, host: NodeId, (vcpus, memory, _): room::Size) {
+    if let Some((free_memory, free_vcpus)) = room.get_mut(&host) {
+        *free_memory = free_memory.saturating_sub(memory.0);
+        *free_vcpus = free_vcpus.saturating_sub(vcpus.into());
     }
 }
 
@@ -229,6 +238,7 @@ fn takes_room(command: &Command) -> bool {
         Command::LaunchInstances(_)
         | Command::LaunchWithVolumes(_)
         | Command::ResizeInstance(_)
+        | Command::StepScalingGroup(_)
         | Command::SetTimetable(Owner::Class(..), _) => true,
         Command::ChangeLab(lab) => matches!(lab.change, LabEdit::Up(_)),
         _ => false,

@@ -20,8 +20,10 @@ fn address(text: &str) -> Result<String, Status> {
         .take(5)
         .map(|part| u32::from_str_radix(part, 16).ok());
     match numbers.collect::<Option<Vec<_>>>().as_deref() {
-        Some([bus, slot, function]) => Ok(format!("0000:{bus:02x}:{slot:02x}.{function:x}")),
-        Some([domain, bus, slot, function]) => {
+        Some([bus @ 0..=0xff, slot @ 0..=0x1f, function @ 0..=7]) => {
+            Ok(format!("0000:{bus:02x}:{slot:02x}.{function:x}"))
+        }
+        Some([domain, bus @ 0..=0xff, slot @ 0..=0x1f, function @ 0..=7]) => {
             Ok(format!("{domain:04x}:{bus:02x}:{slot:02x}.{function:x}"))
         }
         _ => {
@@ -92,7 +94,7 @@ mod test {
                 "{text}"
             );
         }
-        for text in ["", "gpu", "0a", "0:0:0:0:0.0", "../0a:00.0"] {
+        for text in ["", "gpu", "0a", "10de:2684", "0:0:0:0:0.0", "../0a:00.0"] {
             assert!(
                 address(text)
                     .expect_err("it is no address")

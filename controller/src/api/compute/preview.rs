@@ -15,7 +15,7 @@ use super::launch;
 use crate::api::resolve;
 use crate::auth::Caller;
 use crate::context::Context;
-use crate::placement;
+use crate::placement::{self, lessons};
 use crate::wire::{convert, status};
 
 /// Runs a launch on one view without committing it.
@@ -74,8 +74,12 @@ pub async fn preview(
         let volumes = validated.volumes.clone();
         let mut command = launch::propose(context, validated, placed.chosen);
         command.if_revision = None;
-        let after = nube_state::apply::previewed(&state, &volumes.command(command));
+        let command = volumes.command(command);
+        let after = nube_state::apply::previewed(&state, &command);
         let after = after.map_err(|refusal| status::from_refusal(&refusal))?;
+        if let Err(refusal) = lessons::check(&state, caller.project, &command) {
+            refusal.message().clone_into(&mut preview.refusal);
+        }
         add_public(&mut preview, &state, &after, caller.project);
         let gets_schedule = after.backup_schedules.len() > state.backup_schedules.len();
         preview.backup_schedule =

@@ -58,7 +58,9 @@ pub fn preview(
     check(request)?;
     let command = command(state, project, request)?;
     let id = command.instance;
-    let after = nube_state::apply::previewed(state, &Command::ResizeInstance(command));
+    let command = Command::ResizeInstance(command);
+    crate::placement::lessons::check(state, project, &command)?;
+    let after = nube_state::apply::previewed(state, &command);
     let after = after.map_err(|refusal| status::from_refusal(&refusal))?;
     let mut instance = resolve::instance(&after, project, &id.to_string())?.clone();
     instance.take_next_type();

@@ -132,10 +132,10 @@ pub struct Create {
     #[arg(long, value_name = "LESSONS")]
     pub hours: Option<String>,
     /// The time zone of the hours, such as Europe/Berlin. Default: this machine's.
-    #[arg(long)]
+    #[arg(long, requires = "hours")]
     pub zone: Option<String>,
     /// Start the servers this long before each lesson, at most 2h. Default: 5m.
-    #[arg(long, value_name = "DURATION", value_parser = nube_present::resource::identity::class::parse_lead)]
+    #[arg(long, requires = "hours", value_name = "DURATION", value_parser = nube_present::resource::identity::class::parse_lead)]
     pub lead: Option<u32>,
     /// Let nobody start or wake the servers between lessons.
     #[arg(long, requires = "hours")]

@@ -11,7 +11,7 @@ pub fn room_note(launch: &ValidatedLaunch, must_wait: bool) -> String {
         return String::new();
     }
     let mut parts = vec![match must_wait {
-        true => "none is free now, so the start waits for its turn, unbilled".to_owned(),
+        true => "too little is free now, so the start waits for its turn, unbilled".to_owned(),
         false => {
             "it is released at a stop or a sleep, so a later start may have to wait".to_owned()
         }

@@ -1,5 +1,8 @@
 //! Chooses the hosts of a launch.
 
+use std::collections::BTreeSet;
+
+use nube_present::text::amount_mib;
 use nube_scheduler::{Decision, Request};
 use nube_state::cluster::node::device;
 use nube_state::compute::room;
@@ -13,6 +16,7 @@ use super::{ValidatedLaunch, devices};
 use crate::context::Context;
 use crate::placement;
 use crate::placement::fleet::{Hosts, Kept};
+use crate::placement::lessons::{self, Reservations};
 use crate::wire::status;
 
 /// The result of scheduling the instances in order, each taking the earlier ones into account.
@@ -50,12 +54,25 @@ pub fn place_near(
     }
 }
 
-/// Refuses launches that do not fit on the hosts together.
+impl ValidatedLaunch {
+    /// Plans the instances as those of a class with hours, which release their room whatever their type.
+    pub fn release_room(&mut self) {
+        if self.running_size.is_none() {
+            let running @ (.., disk) = room::size_of(&self.size, !self.size.for_containers);
+            self.placement.disk.0 += disk.0.saturating_sub(self.size.disk.0);
+            self.running_size = Some(running);
+        }
+    }
+}
+
+/// Refuses launches that do not fit on the hosts together. Takes the room of those that would keep
+/// theirs out of `reservations`.
 pub fn check_room_for_all(
     context: &Context,
     state: &State,
     launches: &[ValidatedLaunch],
     has_hours: bool,
+    reservations: &mut Reservations,
 ) -> Result<(), Status> {
     let hosts = Hosts::default();
     let mut hosts = hosts.at(state);
@@ -71,6 +88,9 @@ pub fn check_room_for_all(
         placed.refusal.map_or(Ok(()), Err)?;
         for (node, _) in placed.chosen {
             hosts.fleet.reserve(node, &request);
+            if launch.running_size.is_none() {
+                reservations.take(node, (request.vcpus, request.memory, request.disk));
+            }
         }
     }
     Ok(())
@@ -111,6 +131,19 @@ fn has_rest(state: &State, host: &Node, launch: &ValidatedLaunch, request: &Requ
     }
 }
 
+/// Returns the hosts on which an instance that keeps its room would take that of a lesson. It returns
+/// none if that is so on all, so that [`lessons::check`] names the lesson.
+fn needed_for_lessons(state: &State, launch: &ValidatedLaunch) -> BTreeSet<NodeId> {
+    if launch.running_size.is_some() || launch.node.is_some() || !lessons::exist(state) {
+        return BTreeSet::new();
+    }
+    let reservations = Reservations::of(state);
+    let size = (launch.size.vcpus, launch.size.memory, Mib(0));
+    let hosts = state.hosts().map(|host| host.facts.id);
+    let (spare, needed): (BTreeSet<_>, _) = hosts.partition(|id| reservations.admit(*id, size));
+    if spare.is_empty() { spare } else { needed }
+}
+
 fn place_once(
     context: &Context,
     state: &State,
@@ -131,8 +164,11 @@ fn place_once(
     let skips_unsuitable =
         hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
     let needs_long_lease = validated.on_host_failure == HostFailurePolicy::Restore;
+    let for_lessons = needed_for_lessons(state, validated);
     let is_allowed = |node: &Node| {
-        !(skips_unsuitable && is_unsuitable(node))
+        let is_skipped =
+            (skips_unsuitable && is_unsuitable(node)) || for_lessons.contains(&node.facts.id);
+        !is_skipped
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
             && has_rest(state, node, validated, request)
@@ -140,6 +176,7 @@ fn place_once(
     };
     let is_limited = skips_unsuitable
         || needs_long_lease
+        || !for_lessons.is_empty()
         || validated.size.devices.is_some()
         || request.memory == Mib(0)
         || validated.node.is_some()
@@ -184,12 +221,23 @@ fn no_capacity_error(
         text += " with these volumes";
     }
     if hosts == 0 && validated.running_size.is_some() {
-        return status::no_capacity(format!(
-            "{text}: none is large enough, or offers its devices"
-        ));
+        let devices = validated.size.devices.as_deref();
+        let offer = devices.map(|need| format!(" and offers {} `{}`", need.count, need.name));
+        let offer = offer.unwrap_or_default();
+        return status::no_capacity(format!("{text}: none is large enough{offer}"));
     }
     if hosts == 0 && validated.volumes.is_empty() {
         return status::no_capacity(format!("{text}: there are no hosts yet"));
+    }
+    let saved_mib = validated
+        .running_size
+        .map_or(0, |(.., disk)| disk.0.saturating_sub(validated.size.disk.0));
+    let lacks_disk = decision
+        .verdicts()
+        .any(|verdict| verdict.refused_for() == "disk");
+    if saved_mib > 0 && lacks_disk {
+        let saved = amount_mib(saved_mib);
+        text += &format!(", which needs {saved} more of disk, for the memory that it saves");
     }
     if !validated.sees_hosts {
         let advice = "try another size, zone or accelerator, or fewer at once";

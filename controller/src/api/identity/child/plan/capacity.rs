@@ -1,7 +1,6 @@
 //! Checks that the servers of a class's plan fit on the hosts.
 
 use nube_state::State;
-use nube_state::compute::room;
 use nube_state::compute::timetable::{self, Owner, Period, Week};
 use tonic::Status;
 
@@ -43,13 +42,15 @@ impl Plan {
         for launch in &mut self.spec.launches {
             launch.names.clone_from(&names);
             if hours.is_some() {
-                launch.running_size =
-                    Some(room::size_of(&launch.size, !launch.size.for_containers));
+                launch.release_room();
             }
         }
-        launch::check_room_for_all(context, state, &self.spec.launches, hours.is_some())?;
+        let before = Reservations::of(state);
+        let mut after = Reservations::of(state);
+        let launches = &self.spec.launches;
+        launch::check_room_for_all(context, state, launches, hours.is_some(), &mut after)?;
         let Some((week, period)) = hours else {
-            return Ok(());
+            return lessons::check_change(&before, &after, self.spec.parent);
         };
 
         let class = (self.spec.parent, self.spec.class.to_string());
@@ -62,9 +63,8 @@ impl Plan {
         for size in without_devices.filter_map(|launch| launch.running_size) {
             claim.add(size, added as u64);
         }
-        let mut after = Reservations::of(state);
         after.claims.retain(|other| other.class != claim.class);
         after.claims.push(claim);
-        lessons::check_change(&Reservations::of(state), &after, self.spec.parent)
+        lessons::check_change(&before, &after, self.spec.parent)
     }
 }
