@@ -83,7 +83,7 @@ NatGatewayService: CreateNatGateway m, DeleteNatGateway m, ListNatGateways v
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
-NodeService: SetNodeOvercommit a
+NodeService: OfferDevice a, SetNodeOvercommit a
 OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperations v
 OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
@@ -592,6 +592,9 @@ fn billing_base(method: &str) -> serde_json::Value {
         }),
         "InvoiceService/CreditInvoice" => serde_json::json!({"number": "INV-000001"}),
         "InvoiceService/ExportInvoiceUsage" => serde_json::json!({"invoice": "INV-000001"}),
+        "NodeService/OfferDevice" => {
+            serde_json::json!({"node": "node-1", "address": "ff:1f.7", "name": "spoilt"})
+        }
         "NodeService/SetNodeOvercommit" => serde_json::json!({"node": "node-1"}),
         "PriceService/ApplyPrices" | "PriceService/PreviewPrices" => {
             serde_json::json!({"version": {}})

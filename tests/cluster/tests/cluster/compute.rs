@@ -3,6 +3,7 @@
 pub mod host_failure;
 pub mod lab;
 pub mod replace;
+pub mod room;
 pub mod scaling_group;
 pub mod selection;
 pub mod warnings;

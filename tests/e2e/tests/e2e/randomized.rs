@@ -17,6 +17,7 @@ mod networks;
 mod options;
 mod people;
 mod restores;
+mod room;
 mod settings;
 mod world;
 
@@ -326,6 +327,46 @@ fn a_class_leaves_its_parent_as_the_model_has_it() -> Result<()> {
         check::nothing_is_left(world)
     };
     play(1, 0, false, history).map(drop)
+}
+
+/// A short history seldom has a stopped guest that has released its memory.
+#[test]
+#[ignore = "suite compute"]
+fn released_memory_matches_the_model() -> Result<()> {
+    let history = |world: &mut World| {
+        let actions: [Action; 10] = [
+            room::launch,
+            guests::write,
+            room::stop,
+            hosts::relocate,
+            hosts::kill,
+            guests::power,
+            guests::sleep,
+            disks::clone,
+            guests::resize,
+            hosts::restore_cluster,
+        ];
+        room::play(world, &actions)
+    };
+    play(1, 0, false, history).map(drop)
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn the_saved_memory_of_a_vm_matches_the_model() -> Result<()> {
+    let history = |world: &mut World| {
+        let actions: [Action; 7] = [
+            room::launch_vm,
+            guests::write,
+            guests::sleep,
+            hosts::relocate,
+            guests::sleep,
+            room::stop,
+            guests::power,
+        ];
+        room::play(world, &actions)
+    };
+    play(1, 1, false, history).map(drop)
 }
 
 #[test]

@@ -111,6 +111,7 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
             instance["restore_delay_seconds"] == guest.restore_delay_s,
             "{instance}"
         );
+        super::room::guest(guest, &instance)?;
         text(&instance, "private_ip")
     })?;
     if !guest.is_running {
@@ -294,6 +295,7 @@ pub fn everything(world: &mut World) -> Result<()> {
         })?;
     }
     lists(world)?;
+    super::room::hosts(world)?;
     backups_are_sound(world)?;
     paths(world)?;
     super::people::check(world)?;

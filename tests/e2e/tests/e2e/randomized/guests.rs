@@ -46,6 +46,7 @@ pub fn launch(world: &mut World) -> Result<Played> {
     let guest = Guest {
         disk,
         template,
+        releases_memory: world.chance(40),
         ..Guest::default()
     };
     launch_from(world, &source, guest)
@@ -64,9 +65,10 @@ pub fn launch_from(world: &mut World, source: &str, mut guest: Guest) -> Result<
     let name = &guest.name;
     let subnet = SUBNETS[guest.subnet];
     let group = if guest.is_strict { "strict" } else { "default" };
+    let size = super::room::type_option(&guest);
     world.ok(&format!(
         "launch {source} --name {name} --ssh-key first --label app=web {subnet} \
-         --security-group {group} {policy} --wait running"
+         --security-group {group} {policy} {size} --wait running"
     ))?;
     world.arrived(guest)
 }
@@ -203,6 +205,7 @@ pub fn resize_now(world: &mut World, guest: &Guest) -> Result<()> {
     let name = &guest.name;
     world.ok(&format!("stop {name} --wait --wait-timeout 150"))?;
     world.ok(&format!("resize {name} --type c1.small"))?;
+    world.model.guest(&guest.id).releases_memory = false;
     if guest.is_running {
         world.ok(&format!("start {name} --wait --wait-timeout 150"))?;
         let size = world.field(&format!("show {name}"), "instance_type")?;

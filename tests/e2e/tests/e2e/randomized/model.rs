@@ -27,6 +27,8 @@ pub struct Guest {
     pub id: String,
     pub disk: Disk,
     pub is_running: bool,
+    /// The guest's type has `--release-memory`.
+    pub releases_memory: bool,
     /// The guest was rebuilt or restored while stopped, and gets that disk at its next start.
     pub awaits_disk: bool,
     /// The backup that the guest's own disk awaits, which cannot be deleted meanwhile.

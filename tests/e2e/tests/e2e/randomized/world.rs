@@ -89,6 +89,7 @@ impl World {
         world.cloud.start_with(&HOST_SIZE)?;
         world.admin("project create tenant")?;
         world.admin("project quota tenant --addresses 100")?;
+        super::room::create_types(&world)?;
         for image in &["micro-container", "micro"][..if vms_max > 0 { 2 } else { 1 }] {
             let path = nube_harness::image(image)?;
             world.admin(&format!("image import {}", path.display()))?;
