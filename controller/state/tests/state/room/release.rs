@@ -155,9 +155,7 @@ fn a_stopped_instance_releases_and_regains_its_room_with_its_type() {
     assert_eq!(cloud.memory_used_mib(HOME), 0);
 
     cloud.done(fixture::resize(FIRST, Some(ORDINARY), None));
-    cloud.power_and_settle(FIRST, PowerAction::Start);
-    cloud.grant(FIRST, HOME);
-    cloud.settle();
-    cloud.power_and_settle(FIRST, PowerAction::Stop);
     assert_eq!(cloud.memory_used_mib(HOME), WHOLE_MIB);
+    cloud.power_and_settle(FIRST, PowerAction::Start);
+    assert_eq!(cloud.instance(FIRST).state, InstanceState::Running);
 }
