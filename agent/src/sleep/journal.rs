@@ -27,7 +27,7 @@ pub struct SleepSettings {
     #[serde(default)]
     pub reports_idleness: bool,
     #[serde(default)]
-    releases: bool,
+    pub releases: bool,
     #[serde(default)]
     granted: u64,
     #[serde(default)]

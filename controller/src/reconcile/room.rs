@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use nube_proto::host::is_older_qemu;
 use nube_scheduler::Fleet;
-use nube_state::cluster::operation::moves::begin;
 use nube_state::compute::room::grant::{self, Change, Grant};
 use nube_state::compute::room::{self, queue};
 use nube_state::{Command, Instance, Node, Operation, State};
@@ -28,16 +27,6 @@ struct Planner<'a> {
     facts: &'a dyn Facts,
     /// It is worked out at its first use.
     reservations: std::cell::OnceCell<Reservations>,
-}
-
-/// Returns the move that would take a waiting instance to any other host.
-fn some_move(state: &State, instance: &Instance) -> Operation {
-    let anywhere = Grant {
-        instance: instance.id,
-        host: instance.node,
-        operation: OperationId(0),
-    };
-    begin::for_room(state, &anywhere, instance, Vec::new())
 }
 
 impl Planner<'_> {
@@ -81,7 +70,7 @@ impl Planner<'_> {
 
     /// Returns the instance's own host if that has room, and else the one with the most free memory.
     fn choose(&self, state: &State, instance: &Instance) -> Option<NodeId> {
-        let planned = some_move(state, instance);
+        let planned = grant::some_move(state, instance);
         let fits = |host: &&Node| {
             grant::has_room(state, host, instance) && self.suits(state, instance, &planned, host)
         };

@@ -15,6 +15,7 @@ mod networks;
 pub mod reference;
 pub mod registers;
 pub mod reports;
+pub mod room;
 mod runs;
 mod settings;
 pub mod storage;
@@ -47,7 +48,7 @@ pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String)
 pub struct Checker {
     /// One leader per term (A6).
     pub terms: terms::Terms,
-    /// The reference history (A4, A5, A6, C2, C3, C14, C15, C16, C19, C23, C26, D2, D4, D8, D9, H).
+    /// The reference history (A4, A5, A6, C2, C3, C14, C15, C16, C19, C23, C26, C27, D2, D4, D8, D9, H).
     pub reference: reference::Reference,
     /// What clients saw (A1, A2, A3).
     pub calls: calls::Calls,

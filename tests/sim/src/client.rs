@@ -11,6 +11,7 @@ mod names;
 pub mod networks;
 pub mod ops;
 pub mod restores;
+mod room;
 pub mod settings;
 pub mod site;
 pub mod storage;

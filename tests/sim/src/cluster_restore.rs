@@ -137,7 +137,8 @@ impl World {
         self.check.marks = lost.check.marks;
         self.agents = lost.agents;
         self.ceph = lost.ceph;
-        self.transfers = lost.transfers;
+        // The connections have ended with the agents, and a restored move opens a new one.
+        self.transfers.clear();
         self.numbers = lost.numbers;
         self.troubles = lost.troubles;
         self.happened = lost.happened;

@@ -31,6 +31,9 @@ pub struct Cut {
     /// Use labs and segments, even if the seed has none
     #[arg(long)]
     pub labs: bool,
+    /// Use types that release their memory or have devices, even if the seed has none
+    #[arg(long)]
+    pub room: bool,
     /// Kinds of faults to disable, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = Faults::names())]
     pub without: Vec<String>,
@@ -76,6 +79,9 @@ impl Cut {
         }
         if self.labs {
             options.push("--labs".to_owned());
+        }
+        if self.room {
+            options.push("--room".to_owned());
         }
         if !self.without.is_empty() {
             options.push(format!("--without={}", self.without.join(",")));

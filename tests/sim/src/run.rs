@@ -14,7 +14,7 @@ use nube_types::limits::TICK_MS;
 
 use crate::agent::Agent;
 use crate::agent::host::Guest;
-use crate::checker::{Violation, fail, groups, hold};
+use crate::checker::{Violation, fail, groups, hold, room};
 use crate::marks::Marks;
 use crate::scenario::{Mode, Scenario};
 use crate::world::World;
@@ -168,22 +168,27 @@ fn converge(world: &mut World) -> u64 {
     took_ms
 }
 
-/// How often hard limits, scaling groups and operations have changed the desired state. Fails a
-/// run in which they never stop doing so.
+/// How often hard limits, scaling groups, operations and the queue for room have changed the desired
+/// state. Fails a run in which they never stop doing so.
 fn own_changes(world: &World) -> u64 {
     let is_in_time = world.now_ms < world.scenario.trouble_ms + CHANGING_MS;
     hold("A10", is_in_time, || {
         format!("the desired state still changes {CHANGING_MS} ms after the last fault")
     });
     let reference = &world.check.reference;
-    reference.books.enforcements + reference.groups.changes + reference.storage.changes
+    reference.books.enforcements
+        + reference.groups.changes
+        + reference.storage.changes
+        + reference.rooms.changes
 }
 
 /// Returns the time since the call, or since the leader last changed the desired state or paused.
 fn wait_until_settled(world: &mut World) -> u64 {
     let mut begun_ms = world.now_ms;
     while let Some(lack) = world.unsettled() {
-        if world.now_ms - begun_ms > CONVERGE_MS && !awaits_task(world.check.reference.state()) {
+        let state = world.check.reference.state();
+        let has_own_deadline = awaits_task(state) || room::delays_a_start(state);
+        if world.now_ms - begun_ms > CONVERGE_MS && !has_own_deadline {
             fail(
                 "A10",
                 format!("{lack}, {CONVERGE_MS} ms after the last fault"),
@@ -244,12 +249,12 @@ fn has_forgotten_failure(agent: &Agent, instance: &Instance) -> bool {
 }
 
 fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
-    let size = instance.reserved();
+    let (vcpus, memory, own_disk) = instance.size_on_host();
     state.hosts().any(|host| {
         let used = state.node_use(host.facts.id);
         let disk =
-            nube_types::Mib(size.disk.0 + nube_state::compute::instance::pinned::total(instance).0);
-        let misfit = host.misfit(&used, size.vcpus, size.memory, disk);
+            nube_types::Mib(own_disk.0 + nube_state::compute::instance::pinned::total(instance).0);
+        let misfit = host.misfit(&used, vcpus, memory, disk);
         misfit.is_none()
             && (host.can(Ability::CarriesSegments) || !needs_segments(state, instance.network))
     })
@@ -330,7 +335,8 @@ impl World {
                     instance.state,
                     InstanceState::Running | InstanceState::Stopped
                 );
-            instance.state.is_transitional() || instance.host_owes_cleanup || owes
+            let is_changing = instance.state.is_transitional() && !room::is_queued(instance);
+            is_changing || instance.host_owes_cleanup || owes
         };
         if let Some(instance) = state.instances.iter().find(unsettled) {
             let Instance { id, state, .. } = instance;
@@ -344,6 +350,7 @@ impl World {
         }
         let differs = (0..self.agents.len()).find_map(|agent| self.differs(state, agent));
         let differs = differs.or_else(|| self.unsettled_storage(state));
+        let differs = differs.or_else(|| room::unsettled(state));
         differs.or_else(|| groups::unsettled(state))
     }
 

@@ -149,6 +149,8 @@ pub struct Scenario {
     pub restores: bool,
     /// Clients also use labs, segments and cables.
     pub labs: bool,
+    /// Clients also use types that release their memory or have devices.
+    pub room: bool,
     /// An operator recovers hosts that have lost data, and settles differences.
     pub data: bool,
     /// Controllers get no new faults during a host's outage. Each new leader waits for a long lease
@@ -197,6 +199,7 @@ impl Scenario {
             networks: false,
             restores: false,
             labs: false,
+            room: false,
             data: false,
             spares_controllers: false,
             calendar: Calendar::default(),
@@ -241,6 +244,17 @@ impl Scenario {
             self.add_data_faults(random);
         }
         self.labs = (random.random_bool(0.25) && !seeds::predates_labs(self.seed)) || cut.labs;
+        if (random.random_bool(0.25) && !seeds::predates_room(self.seed)) || cut.room {
+            self.add_room();
+        }
+    }
+
+    fn add_room(&mut self) {
+        self.room = true;
+        // Few hosts fill up, and several turns at a device take their time.
+        self.agents = self.agents.min(4);
+        self.clients = self.clients.max(3);
+        self.trouble_ms += 20_000;
     }
 
     fn add_restores(&mut self, random: &mut StdRng) {

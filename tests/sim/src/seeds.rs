@@ -10,6 +10,9 @@ use std::time::Duration;
 const ARCHIVE: &str = include_str!("../archive.txt");
 /// The line of the archive that follows the seeds which failed before there were labs.
 const LABS_BEGIN: &str = "# The seeds above are older than labs, and run without them.";
+/// The same for types that release their memory.
+const ROOM_BEGINS: &str =
+    "# The seeds above are older than types that release memory, and run without them.";
 /// More seeds than can be run in a second.
 const PER_SECOND: u64 = 1_000;
 /// The number for 2020-01-01. Seeds from the clock start here.
@@ -36,7 +39,16 @@ pub fn archive() -> impl Iterator<Item = Archived> {
 
 /// Returns whether the seed was archived before there were labs, which would change its history.
 pub fn predates_labs(seed: u64) -> bool {
-    let older = ARCHIVE.lines().take_while(|line| *line != LABS_BEGIN);
+    is_archived_before(LABS_BEGIN, seed)
+}
+
+/// Returns whether the seed was archived before there were types that release their memory.
+pub fn predates_room(seed: u64) -> bool {
+    is_archived_before(ROOM_BEGINS, seed)
+}
+
+fn is_archived_before(marker: &str, seed: u64) -> bool {
+    let older = ARCHIVE.lines().take_while(|line| *line != marker);
     older.filter_map(read).any(|known| known.seed == seed)
 }
 
@@ -87,6 +99,7 @@ mod test {
         }
         assert!(seen.len() >= 14, "{} seeds", seen.len());
         assert!(ARCHIVE.lines().any(|line| line == LABS_BEGIN));
+        assert!(ARCHIVE.lines().any(|line| line == ROOM_BEGINS));
     }
 
     #[test]

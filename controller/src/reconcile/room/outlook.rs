@@ -131,7 +131,7 @@ impl<'a> Outlook<'a> {
         let mut departing = Vec::new();
         for instance in group {
             let need = Amount::of(instance);
-            let planned = super::some_move(state, instance);
+            let planned = grant::some_move(state, instance);
             let options = hosts.iter().filter_map(|(id, outlook)| {
                 let outlook = changed.get(id).unwrap_or(outlook);
                 let count = outlook.departures_for(need, worst)?;

@@ -132,7 +132,8 @@ pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'
 }
 
 /// The smallest type of the right kind that meets the image's minimums and hints. Among types of
-/// one size it is the cheapest, and then one without limits.
+/// one size it is the cheapest, and then one without limits. Devices, and a start that may have to
+/// wait, are chosen only if nothing else fits.
 pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceType> {
     let hints = image.spec.hints.unwrap_or_default();
     // The lowest rank wins, and its first fields weigh most. If no type fits, the largest is
@@ -148,9 +149,11 @@ pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceTy
             .map(|(_, price)| price);
         let is_limited = size.disk_limits.is_some() || size.bandwidth_mbit.is_some();
         (
+            size.devices.is_some(),
             below_minimum_memory,
             below_hints,
             is_disk_too_small,
+            size.releases_memory,
             size.memory,
             size.disk,
             size.vcpus,

@@ -24,7 +24,8 @@ use crate::compute::instance::{self, sleep::Request};
 use crate::compute::instance_type::Devices;
 use crate::identity::class;
 use crate::{
-    DesiredState, Instance, InstanceStage, InstanceState, InstanceType, Kind, Node, Refusal, State,
+    DesiredState, Instance, InstanceStage, InstanceState, InstanceType, Kind, Node, Reason,
+    Refusal, State,
 };
 
 /// QEMU's own memory beside that of its guest: code, device state and buffers.
@@ -60,6 +61,10 @@ pub struct Room {
     /// It was warned that it is stopped at this time; see [`turn`].
     #[n(9)]
     pub stops_at: Option<TimestampMs>,
+    /// It has lost its grant during a start, so its guest may run. Nobody else gets its room until its
+    /// host has confirmed the stop.
+    #[cbor(n(10), skip_if = "std::ops::Not::not")]
+    pub is_vacating: bool,
 }
 
 /// The vCPUs, the memory and the disk space that something takes on a host.
@@ -99,7 +104,7 @@ impl Instance {
     /// Returns what it takes on its host now.
     pub fn size_on_host(&self) -> Size {
         let (vcpus, memory, disk) = self.running_size();
-        if self.holds_room() {
+        if self.holds_room() || self.is_vacating() {
             (vcpus, memory, disk)
         } else {
             (0, Mib(0), disk)
@@ -108,6 +113,10 @@ impl Instance {
 
     pub fn holds_room(&self) -> bool {
         self.room.as_ref().is_none_or(|room| room.is_held)
+    }
+
+    pub(crate) fn is_vacating(&self) -> bool {
+        self.room.as_ref().is_some_and(|room| room.is_vacating)
     }
 
     pub fn device_need(&self) -> Option<&Devices> {
@@ -199,8 +208,14 @@ pub fn could_fit(host: &Node, (vcpus, memory, _): Size, need: Option<&Devices>) 
         })
 }
 
-/// Refuses a start that would wait in vain.
+/// Refuses a start that would wait in vain, or would keep a device after the end of its turn.
 pub(crate) fn check_possible(state: &State, instance: &Instance) -> Result<(), Refusal> {
+    if instance.state == InstanceState::Stopping
+        && Reason::parse(&instance.reason) == Reason::TurnOver
+    {
+        let why = "is shutting down, because its turn at its device is over; start it when it has stopped";
+        return Err(Refusal::conflict(Kind::Instance, &instance.name, why));
+    }
     let fits = |host| could_fit(host, instance.running_size(), instance.device_need());
     let own_host = state.nodes.get(&instance.node);
     if instance.holds_room() || own_host.into_iter().chain(state.hosts()).any(fits) {
@@ -228,21 +243,32 @@ pub(crate) fn follow(state: &State, before: Option<&Instance>, after: &mut Insta
     let Some(size) = state.instance_types.get(&after.instance_type) else {
         return;
     };
-    let releases = is_released(state, after.project, size);
+    // A pending type counts at once, so that a resize can check what it will take.
+    let releases = is_released(
+        state,
+        after.project,
+        after.next_type.as_ref().unwrap_or(size),
+    );
     if after.room.is_none() && (!releases || after.desired == DesiredState::Deleted) {
         return;
     }
+    // Without a record, its host has counted each release as undone.
+    let granted_for = after.undone_release();
     let room = after.room.get_or_insert_with(|| {
         Box::new(Room {
             is_held: before.is_some(),
+            granted_for,
             ..Room::default()
         })
     });
     room.is_vm = !size.for_containers;
     room.need = size.devices.as_deref().cloned();
-    room.is_firm = room.need.is_some() || (size.for_containers && !has_hours(state, after.project));
+    room.is_firm = !releases
+        || room.need.is_some()
+        || (size.for_containers && !has_hours(state, after.project));
 
     match before {
+        Some(_) if after.holds_room() && !releases => {}
         Some(before) if after.holds_room() => follow_held(state, before, after),
         Some(before) => follow_released(state, before, after),
         None => {}
@@ -278,7 +304,10 @@ fn follow_held(state: &State, before: &Instance, after: &mut Instance) {
     let room = after.room.get_or_insert_default();
     if is_stopped || is_saved || lacks_devices {
         room.is_held = false;
-        room.devices.clear();
+        room.is_vacating = lacks_devices && !has_left_devices;
+        if !room.is_vacating {
+            room.devices.clear();
+        }
         room.stops_at = None;
         if std::mem::take(&mut room.resumes) && is_saved {
             resume(state, after);
@@ -300,6 +329,17 @@ fn resume(state: &State, instance: &mut Instance) {
 }
 
 fn follow_released(state: &State, before: &Instance, after: &mut Instance) {
+    let has_no_guest = after.applied_generation >= after.generation
+        || after.state == InstanceState::Stopped
+        || before.node != after.node;
+    if let Some(room) = after
+        .room
+        .as_mut()
+        .filter(|room| room.is_vacating && has_no_guest)
+    {
+        room.is_vacating = false;
+        room.devices.clear();
+    }
     if !after.is_up() {
         return;
     }

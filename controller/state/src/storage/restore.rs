@@ -345,6 +345,14 @@ pub(crate) fn result(
     }
     match instance.state {
         InstanceState::Failed => Some(Err(instance.reason.clone())),
+        // A start that waits for room is like a stop, and may have to move before it can run.
+        InstanceState::Pending
+            if instance.awaits_start()
+                && instance.applied_generation >= instance.generation
+                && unfilled().next().is_none() =>
+        {
+            Some(Ok(()))
+        }
         InstanceState::Running | InstanceState::Stopped if unfilled().next().is_none() => {
             Some(Ok(()))
         }

@@ -101,7 +101,7 @@ impl World {
         if host
             .guests
             .get(&instance)
-            .is_some_and(|guest| guest.executes())
+            .is_some_and(|guest| host.is_active(guest))
         {
             for disk in host.disks_of(instance) {
                 self.write_disk(agent, disk);

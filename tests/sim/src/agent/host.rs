@@ -207,13 +207,21 @@ impl Host {
     }
 
     pub(super) fn start(&mut self, instance: InstanceId) -> Effect {
-        let Some(guest) = self.guests.get_mut(&instance) else {
+        let Some(guest) = self.guests.get(&instance) else {
             return Effect::failed("it is not on this host");
         };
         if guest.disk.is_none() && guest.spec.root_volume.is_none() {
             return Effect::failed("its disk cannot be opened");
         }
         self.sleepers.end(instance);
+        let run = self.give_run(instance);
+        let done = run.map_or(Done::Failed("no process".to_owned()), Done::Started);
+        Effect { done, ended: None }
+    }
+
+    /// Returns a guest's run, which is new if it had none. A sleeping VM has one too.
+    pub(super) fn give_run(&mut self, instance: InstanceId) -> Option<Run> {
+        let guest = self.guests.get_mut(&instance)?;
         if guest.run.is_none() {
             self.pids += 1;
             guest.run = Some(Run {
@@ -223,9 +231,12 @@ impl Host {
                 resumed: false,
             });
         }
-        let run = guest.run.clone();
-        let done = run.map_or(Done::Failed("no process".to_owned()), Done::Started);
-        Effect { done, ended: None }
+        guest.run.clone()
+    }
+
+    /// Returns whether a guest executes, or could wake without the leader.
+    pub fn is_active(&self, guest: &Guest) -> bool {
+        guest.executes() && !self.sleepers.sleeps_without_room(guest.spec.instance)
     }
 
     pub fn end(&mut self, instance: InstanceId, exit: GuestExit) -> Option<GuestEnded> {
@@ -239,11 +250,14 @@ impl Host {
         })
     }
 
-    /// The power fails: all processes are gone, and the disks stay.
+    /// The power fails: all processes are gone, and the disks stay. So does the saved memory of a VM
+    /// that releases its room.
     pub fn lose_power(&mut self) {
         for guest in self.guests.values_mut() {
-            self.sleepers.end(guest.spec.instance);
-            guest.end();
+            if !self.sleepers.rests(guest.spec.instance) {
+                self.sleepers.end(guest.spec.instance);
+                guest.end();
+            }
         }
         self.disks.daemons.clear();
         self.paused.clear();

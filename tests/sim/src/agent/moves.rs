@@ -2,6 +2,7 @@
 //! while a host is cut off from the controllers, which is the worst case for the decision.
 
 use nube_agent::driver::storage::MoveSpec;
+use nube_agent::sleep::Journal;
 use nube_agent::storage::core::Key;
 use nube_agent::volume::DiskId;
 use nube_proto::agent::v1::MoveStep;
@@ -18,6 +19,8 @@ pub struct Transfer {
     stage: Stage,
     /// The source's files, as they were when it sent their last bytes.
     files: Vec<(Origin, DiskFile)>,
+    /// The journal of a VM that moves asleep, as it was at the offer.
+    journal: Option<Journal>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,8 +105,10 @@ impl World {
     }
 
     fn offer(&mut self, agent: usize, move_spec: &MoveSpec) -> Outcome {
-        if let Some(id) = move_spec.instance {
-            self.agents[agent].host.sleepers.wake(id, true);
+        let sleepers = &mut self.agents[agent].host.sleepers;
+        let to_wake = move_spec.instance.filter(|_| !move_spec.is_asleep);
+        if to_wake.is_some_and(|id| !sleepers.wake_for_work(id)) {
+            return Ok(Turn::AwaitsWake);
         }
         let holders = &self.agents[agent].host.disks.holders;
         let mut holders = move_spec
@@ -111,7 +116,11 @@ impl World {
             .iter()
             .filter_map(|volume| holders.get(&volume.id));
         let is_held = holders.any(|holder| Some(holder.instance) != move_spec.instance);
-        match (self.mover(agent, move_spec), move_spec.is_live) {
+        // A sleeping VM has no process. The next turn finds out whether it has woken.
+        let process = self
+            .mover(agent, move_spec)
+            .filter(|_| !move_spec.is_asleep);
+        match (process, move_spec.is_live) {
             (Some(guest), true) => match guest.moving.replace(move_spec.id) == Some(move_spec.id) {
                 true => Err("the old host's agent was restarted"),
                 false => Ok(Turn::Waits),
@@ -128,6 +137,10 @@ impl World {
         };
         let next = match transfer.stage {
             Stage::Listening => {
+                if let Some(id) = move_spec.instance.filter(|_| move_spec.is_asleep) {
+                    let journal = self.agents[agent].host.sleepers.pack(id);
+                    transfer.journal = Some(journal.ok_or("it has woken meanwhile")?);
+                }
                 self.check_moved_disks(agent, move_spec)?;
                 return Ok(self.advance_transfer(move_spec, Stage::Offered));
             }
@@ -213,6 +226,9 @@ impl World {
                         }
                     }
                 }
+                if let Some((id, journal)) = move_spec.instance.zip(transfer.journal.take()) {
+                    host.sleepers.unpack(id, journal);
+                }
                 Ok(Turn::Done)
             }
         }
@@ -258,6 +274,7 @@ impl World {
 
     fn finish_move(&mut self, agent: usize, move_spec: &MoveSpec) -> Turn {
         self.extend_lineages(agent, &moved_disks(move_spec));
+        self.continue_sleep(agent, move_spec);
         let guests = &mut self.agents[agent].host.guests;
         let Some(guest) = move_spec.instance.and_then(|id| guests.get_mut(&id)) else {
             return Turn::Done;
@@ -270,6 +287,27 @@ impl World {
         self.check_guest("C16", agent, instance);
         self.check_writers(agent, instance);
         Turn::Arrived(recovered)
+    }
+
+    /// Gives a VM that has arrived asleep its run, and the volumes with which it wakes.
+    fn continue_sleep(&mut self, agent: usize, move_spec: &MoveSpec) {
+        let host = &mut self.agents[agent].host;
+        let has_arrived_asleep = |id: &_| {
+            host.sleepers.is_asleep(*id)
+                && host.guests.get(id).is_some_and(|guest| guest.is_incoming)
+        };
+        let Some(id) = move_spec
+            .instance
+            .filter(|_| move_spec.is_asleep)
+            .filter(has_arrived_asleep)
+        else {
+            return;
+        };
+        host.sleepers.finish_arrival(id);
+        host.give_run(id);
+        let volumes = Vec::from_iter(move_spec.volumes.iter().map(|volume| volume.id));
+        self.plug(agent, id, &volumes);
+        self.after(1, Event::Fencer { agent });
     }
 
     fn resume_source(&mut self, agent: usize, move_spec: &MoveSpec) -> Turn {

@@ -126,6 +126,7 @@ impl World {
         self.answer_data_requests(agent);
         self.write_regularly(agent);
         self.check_runs(agent);
+        self.check_room(agent);
         self.mount_again(agent);
     }
 
@@ -326,7 +327,7 @@ impl World {
             return self.finished(agent, instance, token, done);
         }
         if verb == Verb::PowerButton {
-            self.button(agent, life, instance);
+            self.button(agent, instance);
             if alive {
                 self.finished(agent, instance, token, Done::Ok);
             }
@@ -363,6 +364,7 @@ impl World {
             self.plug(agent, instance, &volumes.unwrap_or_default());
             self.extend_lineages(agent, &self.agents[agent].host.disks_of(instance));
             self.write_disks(agent, instance);
+            self.check_room(agent);
             // The fencer starts with its guest, and checks the lease at once.
             self.after(1, Event::Fencer { agent });
         }
@@ -391,8 +393,10 @@ impl World {
     }
 
     /// The guest shuts down some time after the power button was pressed, or never.
-    fn button(&mut self, agent: usize, life: u64, instance: InstanceId) {
-        self.agents[agent].host.sleepers.begin_shutdown(instance);
+    pub(super) fn button(&mut self, agent: usize, instance: InstanceId) {
+        if !self.agents[agent].host.sleepers.begin_shutdown(instance) {
+            return;
+        }
         if !self.random.random_bool(0.9) || self.agents[agent].host.paused.contains(&instance) {
             return;
         }
@@ -402,7 +406,6 @@ impl World {
             return;
         };
         let ms = self.random.random_range(50..3_000);
-        let _ = life;
         let ended = GuestEnded {
             instance,
             run,

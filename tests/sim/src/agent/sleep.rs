@@ -1,5 +1,7 @@
 //! Replaces the agent's `driver::local::sleep` around the real journal. Chance stands for idleness
-//! and traffic.
+//! and traffic. [`rest`] has the part of a VM that releases its room.
+
+mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +12,15 @@ use nube_proto::agent::v1::{AgentMessage, SleepReport};
 use nube_state::Instance;
 use nube_types::InstanceId;
 
+use self::rest::Cause;
 use crate::world::World;
 
 #[derive(Clone, Default)]
 pub struct Sleepers {
     journals: BTreeMap<InstanceId, Journal>,
     shutting_down: BTreeSet<InstanceId>,
+    /// Why each VM that lacks room should wake. The agent forgets this when it dies.
+    wake_causes: BTreeMap<InstanceId, Cause>,
     /// The host's wall clock at the agent's last tick.
     now_ms: u64,
     has_unreported_change: bool,
@@ -40,10 +45,12 @@ impl Sleepers {
     pub fn is_settled(&self, instance: &Instance) -> bool {
         self.is_acknowledged(instance.id)
             && self.is_asleep(instance.id) == instance.is_asleep()
-            && instance
-                .sleep
-                .as_ref()
-                .is_none_or(|sleep| sleep.pending.is_none())
+            && (instance.wait().is_some()
+                || instance
+                    .sleep
+                    .as_ref()
+                    .is_none_or(|sleep| sleep.pending.is_none()))
+            && self.sleeps_without_room(instance.id) == instance.sleeps_without_room()
     }
 
     pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, SleepSettings)>) {
@@ -56,12 +63,14 @@ impl Sleepers {
 
     pub(super) fn recover(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.wake_causes.clear();
         for journal in self.journals.values_mut() {
-            journal.add(now_ms, |_| {});
+            journal.resume(now_ms);
         }
     }
 
-    pub(super) fn wake(&mut self, id: InstanceId, is_for_work: bool) {
+    fn journal_awake(&mut self, id: InstanceId, is_for_work: bool) {
+        self.wake_causes.remove(&id);
         if let Some(journal) = self
             .journals
             .get_mut(&id)
@@ -76,14 +85,29 @@ impl Sleepers {
         }
     }
 
-    pub(super) fn begin_shutdown(&mut self, id: InstanceId) {
-        self.wake(id, false);
+    /// Returns whether the guest is awake now. One without room wakes after its grant.
+    fn wake(&mut self, id: InstanceId, cause: Cause) -> bool {
+        if self.sleeps_without_room(id) {
+            self.wake_later(id, cause);
+            return false;
+        }
+        self.journal_awake(id, cause == Cause::Work);
+        true
+    }
+
+    pub(super) fn wake_for_work(&mut self, id: InstanceId) -> bool {
+        self.wake(id, Cause::Work)
+    }
+
+    /// Returns whether the guest is awake, and so notices its power button.
+    pub(super) fn begin_shutdown(&mut self, id: InstanceId) -> bool {
         self.shutting_down.insert(id);
+        self.wake(id, Cause::Shutdown)
     }
 
     /// Call before a boot or an exit.
     pub(super) fn end(&mut self, id: InstanceId) {
-        self.wake(id, false);
+        self.journal_awake(id, false);
         self.shutting_down.remove(&id);
         let idle = self
             .journals
@@ -97,10 +121,12 @@ impl Sleepers {
 
     pub(super) fn forget(&mut self, id: InstanceId) {
         self.journals.remove(&id);
+        self.wake_causes.remove(&id);
     }
 }
 
-/// Returns whether the guest is awake in a lab. It then sleeps only when the leader asks for that.
+/// Returns whether the guest is awake, and is in a lab or has a device. The leader then decides what
+/// follows from its idleness.
 fn reports_idleness(journal: &Journal) -> bool {
     let is_resting = journal.last.is_asleep || journal.last.is_brief;
     journal.orders.reports_idleness && !is_resting && journal.request().is_none()
@@ -128,6 +154,9 @@ impl World {
     /// Returns the mark of a change. A calm host only answers requests and ends brief wakes.
     fn sleep_or_wake(&mut self, agent: usize, id: InstanceId) -> Option<&'static str> {
         let is_due = self.chance(60) && !self.calm;
+        if self.agents[agent].host.sleepers.rests(id) {
+            return self.rest(agent, id, is_due);
+        }
         let is_calm = self.calm;
         let sim_agent = &mut self.agents[agent];
         let has_leader = sim_agent.process.as_ref()?.hub.leader().is_some();

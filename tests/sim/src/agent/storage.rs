@@ -35,6 +35,8 @@ struct Running {
 pub(super) enum Turn {
     /// The job waits for the other host of its move.
     Waits,
+    /// The job begins once its VM has woken.
+    AwaitsWake,
     Done,
     /// The reconciler takes this instance over.
     Arrived(Recovered),
@@ -151,8 +153,8 @@ impl World {
         let problem = result.as_ref().err();
         self.trace
             .print_detail(|| format!("{key:?} {step} {problem:?}"));
-        running.turns += 1;
-        running.result = (!matches!(result, Ok(Turn::Waits))).then_some(result);
+        running.turns += u64::from(!matches!(result, Ok(Turn::AwaitsWake)));
+        running.result = (!matches!(result, Ok(Turn::Waits | Turn::AwaitsWake))).then_some(result);
         if let Some(storage) = self.storage_of(agent) {
             storage.jobs.insert(key, running);
         }

@@ -29,7 +29,10 @@ impl World {
     /// Call when a guest starts or resumes. `invariant` is the one that a second copy violates.
     pub(crate) fn check_guest(&self, invariant: &'static str, agent: usize, instance: InstanceId) {
         let host = &self.agents[agent].host;
-        let guest = host.guests.get(&instance).filter(|guest| guest.executes());
+        let guest = host
+            .guests
+            .get(&instance)
+            .filter(|guest| host.is_active(guest));
         let Some(guest) = guest.filter(|_| self.knows_its_hosts()) else {
             return;
         };
@@ -44,7 +47,7 @@ impl World {
                 .host
                 .guests
                 .iter()
-                .filter(|(_, guest)| guest.executes())
+                .filter(|(_, guest)| other_agent.host.is_active(guest))
             {
                 // The leader awaits no long lease on a removed host: the operator vouches for it.
                 let is_vouched_for =
@@ -104,7 +107,7 @@ impl World {
         able.flat_map(move |(agent, host)| {
             let guests = host.guests.values();
             let writing =
-                guests.filter(move |guest| guest.executes() && guest.volumes.contains(&id));
+                guests.filter(move |guest| host.is_active(guest) && guest.volumes.contains(&id));
             writing.map(move |guest| (agent, guest.spec.instance))
         })
     }
@@ -177,7 +180,9 @@ impl World {
                 return Some(format!("the data of {id} is lost"));
             }
             let user = volume.user(state).map(|user| user.instance);
-            let user = user.filter(|user| host.running().any(|id| id == *user));
+            let user = user.filter(|user| {
+                host.running().any(|id| id == *user) && !host.sleepers.sleeps_without_room(*user)
+            });
             let writer = self.writers(id).find(|(other, _)| *other == agent);
             let writer = writer.map(|(_, instance)| instance);
             (writer != user).then(|| format!("{id} is for {user:?}, but {writer:?} can write it"))

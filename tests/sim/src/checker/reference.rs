@@ -18,6 +18,7 @@ use super::books::Books;
 use super::data::Data;
 use super::groups::Groups;
 use super::reports::Reports;
+use super::room::Rooms;
 use super::storage::Storage;
 use super::{fail, hold, labs, networks, settings};
 use crate::clock::{Calendar, Clock};
@@ -92,6 +93,7 @@ pub struct Reference {
     pub groups: Groups,
     pub storage: Storage,
     pub reports: Reports,
+    pub rooms: Rooms,
     pub data: Data,
     /// The log index of the backup from which the cluster was restored.
     pub restored_at: Option<u64>,
@@ -205,6 +207,7 @@ impl Reference {
         let marks = &mut self.books.marks;
         settings::mark(&self.state, command, &outcome, marks);
         self.groups.applied(&self.state, command, marks);
+        self.rooms.applied(&self.state, (command, &outcome), marks);
         self.storage
             .applied(&self.state, (command, &outcome), marks);
         self.data.applied(&self.state, command, &outcome);
@@ -304,8 +307,8 @@ impl Reference {
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
             let invariant = [
-                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C20", "C21", "C2", "C3", "C9", "D2",
-                "D8", "D9", "E5", "H",
+                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C20", "C21", "C27", "C2", "C3",
+                "C9", "D2", "D8", "D9", "E5", "H",
             ];
             let invariant = invariant
                 .into_iter()

@@ -63,6 +63,11 @@ fn ending(operation: &Operation) -> Option<&'static str> {
         }
         (Status::Failed, Some(_)) => "a move failed",
         (Status::Failed, None) => "a backup failed",
+        (Status::Succeeded, Some(job)) if job.for_room.is_some() && job.is_asleep => {
+            "a sleeping VM moved for room"
+        }
+        (Status::Succeeded, Some(job)) if job.for_room.is_some() => "a start moved for room",
+        (Status::Succeeded, Some(job)) if job.is_asleep => "a VM moved asleep on request",
         (Status::Succeeded, Some(job)) if job.is_live => "an instance moved live",
         (Status::Succeeded, Some(_)) if operation.instance().is_some() => "an instance moved cold",
         (Status::Succeeded, Some(_)) => "a volume moved alone",

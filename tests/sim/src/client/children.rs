@@ -65,7 +65,7 @@ pub fn draw(
         1 => Command::SetSeatPeople(project, people(fresh)),
         _ => Command::UpdateChild(Box::new(UpdateChild {
             project,
-            quota: quota(random),
+            quota: quota(random, state),
             limits: limits(random, state, used),
         })),
     })
@@ -77,7 +77,7 @@ fn create(random: &mut StdRng, state: &State, parent: ProjectId, fresh: &str) ->
         project: ProjectId(random.random()),
         name: name(fresh),
         network: NetworkId(random.random()),
-        quota: quota(random),
+        quota: quota(random, state),
         limits: limits(random, state, Nanos(0)),
         seat: Some(Seat {
             class: name("class"),
@@ -97,9 +97,10 @@ pub fn people(fresh: &str) -> Vec<Attendee> {
     }]
 }
 
-fn quota(random: &mut StdRng) -> Quota {
+fn quota(random: &mut StdRng, state: &State) -> Quota {
+    let instances = random.random_range(1..12);
     Quota {
-        instances: random.random_range(1..12),
+        instances,
         vcpus: 24,
         memory_mib: 32 * 1024,
         disk_mib: 512 * 1024,
@@ -109,7 +110,7 @@ fn quota(random: &mut StdRng) -> Quota {
         image_mib: Some(8 * 1024),
         exposed_ports: Some(2),
         names: Some(1),
-        devices: None,
+        devices: super::room::device_quota(state, instances),
     }
 }
 

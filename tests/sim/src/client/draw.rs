@@ -9,7 +9,8 @@ use rand::rngs::StdRng;
 use super::networks::{self, Port};
 use super::ops::{LARGER, Op, TYPE};
 use super::{
-    Client, Known, billing, children, classes, groups, labs, restores, settings, site, storage,
+    Client, Known, billing, children, classes, groups, labs, restores, room, settings, site,
+    storage,
 };
 use crate::checker::Checker;
 use crate::scenario::Scenario;
@@ -18,8 +19,9 @@ use crate::scenario::Scenario;
 type Draw = fn(&mut StdRng, &State, ProjectId, &str) -> Option<Command>;
 
 /// Returns each part of the workload, with whether it is on and the prefix of its names.
-fn parts(scenario: &Scenario) -> [(bool, &'static str, Draw); 10] {
+fn parts(scenario: &Scenario) -> [(bool, &'static str, Draw); 11] {
     [
+        (scenario.room, "m", room::draw),
         (scenario.labs, "l", labs::draw),
         (scenario.bills, "c", children::draw),
         (scenario.bills, "t", classes::draw),

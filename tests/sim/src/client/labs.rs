@@ -21,7 +21,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 
-use super::ops::{self, Made, TYPE, name};
+use super::ops::{self, Made, name};
+use super::room;
 
 /// The limit for labs in a project, and for segments outside them. With few, commands meet the same
 /// ones.
@@ -121,14 +122,17 @@ fn change_lab(random: &mut StdRng, state: &State, lab: &Lab) -> Option<Command> 
 fn definition(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Definition> {
     let image = image::of_project(state, project).next()?.id;
     let names = &SERVERS[..random.random_range(1..=SERVERS.len())];
-    let servers = names.iter().map(|text| server(random, text, image));
+    let size = room::type_of_launch(state)?;
+    let servers = names
+        .iter()
+        .map(|text| server(random, text, image, &size.name));
     Some(Definition {
         servers: servers.collect(),
         idle_sleep_s: random.random_bool(0.7).then_some(10),
     })
 }
 
-fn server(random: &mut StdRng, text: &str, image: ImageId) -> Server {
+fn server(random: &mut StdRng, text: &str, image: ImageId, instance_type: &str) -> Server {
     let links = (0..random.random_range(0..=2)).map(|_| Link {
         segment: name(SEGMENTS[random.random_range(0..SEGMENTS.len())]),
         fixed_mac: random.random_bool(0.2).then(|| [2, 0, 0, 0, 0, 1].into()),
@@ -136,7 +140,7 @@ fn server(random: &mut StdRng, text: &str, image: ImageId) -> Server {
     Server {
         name: name(text),
         image,
-        instance_type: TYPE.to_owned(),
+        instance_type: instance_type.to_owned(),
         links: links.collect(),
         is_confined: random.random(),
         naming: match random.random() {
@@ -156,6 +160,7 @@ fn bring_up(random: &mut StdRng, state: &State, lab: &Lab) -> Option<Up> {
         let base = lab.instance_name(&server.name);
         let mut launch = launch(random, state, lab.project, &base)?;
         launch.image = server.image;
+        launch.instance_type.clone_from(&server.instance_type);
         launch.network = Some(lab.network);
         launch.sleep_policy = definition.idle_sleep_s.map(|seconds| Policy {
             after_seconds: Some(seconds),

@@ -20,10 +20,10 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::networks::Port;
-use super::{Known, settings};
+use super::{Known, room, settings};
 use crate::controller::leader::PROJECT;
 
-/// The instance type of all launches.
+/// The instance type of launches, unless there are types that release their memory.
 pub(super) const TYPE: &str = "n1.micro";
 /// The other type that instances may get.
 pub(super) const LARGER: &str = "n1.small";
@@ -190,6 +190,7 @@ impl Op {
             Self::SetQuota { project, instances } => {
                 let quota = Quota {
                     instances: *instances,
+                    devices: room::device_quota(state, *instances),
                     ..Quota::DEFAULT
                 };
                 Command::SetProjectQuota(*project, quota)
@@ -316,9 +317,14 @@ fn policy(replace: bool) -> HostFailurePolicy {
 }
 
 fn request_for(size: &nube_state::InstanceType, pack: bool) -> nube_scheduler::Request {
+    // An instance that releases its room needs only its disk, and waits for the rest.
+    let (vcpus, memory) = match size.releases_memory {
+        true => (0, Mib(0)),
+        false => (size.vcpus, size.memory),
+    };
     nube_scheduler::Request {
-        vcpus: size.vcpus,
-        memory: size.memory,
+        vcpus,
+        memory,
         disk: size.disk,
         accelerator: None,
         isolation: Isolation::None,
@@ -334,7 +340,7 @@ pub(super) fn launch(
     (owner, base, count): (ProjectId, &str, u32),
     (pack, replace, options): (bool, bool, Option<LaunchOptions>),
 ) -> Made {
-    let size = state.instance_types.get(&TYPE.to_owned());
+    let size = room::type_of_launch(state);
     let image = nube_state::storage::image::of_project(state, owner).next();
     let (Some(size), Some(image)) = (size, image) else {
         return Made::Refused("a launch without an image");

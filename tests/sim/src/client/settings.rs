@@ -97,7 +97,7 @@ pub fn sleep_policy(state: &State) -> Option<Policy> {
     })
 }
 
-fn sleep(random: &mut StdRng, instance: &Instance) -> Command {
+pub(super) fn sleep(random: &mut StdRng, instance: &Instance) -> Command {
     let ask = |request| Command::RequestSleep(instance.project, instance.id, request);
     match random.random_range(0..8) {
         0 => {

@@ -249,7 +249,7 @@ fn delete(instance: &Instance) -> Command {
     })
 }
 
-fn relocate(random: &mut StdRng, state: &State, instance: &Instance) -> Command {
+pub(super) fn relocate(random: &mut StdRng, state: &State, instance: &Instance) -> Command {
     let to = state.hosts().choose(random).map(|host| host.facts.id);
     let to = to.filter(|_| random.random_bool(0.3));
     Command::MoveInstance(MoveInstance {

@@ -1,7 +1,9 @@
-//! The leader's loops for moves and backups, using the real plans. Disks have no data here, so the
+//! The leader's loops for room, moves and backups, using the real plans. Disks have no data here, so the
 //! files of a backup are random, and it takes one step in each round.
 
-use nube_controller::reconcile::{backups, moves};
+use std::borrow::Cow;
+
+use nube_controller::reconcile::{backups, moves, room};
 use nube_scheduler::Request;
 use nube_state::cluster::{operation, version};
 use nube_state::storage::backup::job::{self, Files};
@@ -12,10 +14,14 @@ use nube_types::{NodeId, OperationId};
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use crate::checker::fail;
 use crate::world::World;
 
 /// Simulated hosts are alike, and report no problems.
 struct Alike;
+
+/// The real loop plans again after each entry, and so makes several grants between two rounds.
+const ROOM_COMMANDS_MAX: usize = 4;
 
 impl moves::Facts for Alike {
     fn processor(&self, _: NodeId) -> String {
@@ -32,12 +38,13 @@ impl moves::Facts for Alike {
 }
 
 impl World {
-    /// Replaces the loops in `nube_controller::reconcile::{moves, backups}`.
+    /// Replaces the loops in `nube_controller::reconcile::{moves, backups, room}`.
     pub(crate) fn operate(&mut self, at: usize) {
         let state = &self.controllers[at].state;
         let random = &mut self.random;
         let mut commands = backups::due(state, || OperationId(random.random()));
         commands.extend(moves::next(state, &Alike, &mut Rotation::default()));
+        commands.extend(room_commands(random, state));
         for operation in
             operation::running(state).filter(|operation| backups::can_run(state, operation))
         {
@@ -54,6 +61,22 @@ impl World {
             self.propose_own(at, command);
         }
     }
+}
+
+/// Returns the next commands for the queue, each planned as if those before it had taken effect.
+fn room_commands(random: &mut StdRng, state: &State) -> Vec<Command> {
+    let mut staged = Cow::Borrowed(state);
+    let mut commands = Vec::new();
+    while commands.len() < ROOM_COMMANDS_MAX
+        && let Some(command) = room::next(&staged, &Alike, &mut || OperationId(random.random()))
+    {
+        match apply::previewed(&staged, &command) {
+            Ok(after) => staged = Cow::Owned(after),
+            Err(refusal) => fail("C27", format!("the leader plans {command:?}: {refusal:?}")),
+        }
+        commands.push(command);
+    }
+    commands
 }
 
 /// Returns a backup's next command, or `None` if its disk is gone. With `starts_again`, it

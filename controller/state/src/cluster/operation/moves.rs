@@ -219,6 +219,11 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
         {
             "the instance no longer waits for room"
         }
+        Step::Queued
+            if work.for_room.is_some() && before.running_size() != after.running_size() =>
+        {
+            "the instance was resized meanwhile"
+        }
         Step::Queued => return,
         Step::Stopping if is_stopping => return,
         Step::Copying if is_unchanged => return,

@@ -86,10 +86,7 @@ fn create(
     group: Option<ScalingGroupId>,
     has_root_volume: bool,
 ) -> Result<Outcome, Refusal> {
-    project::find(state, command.project)?;
-    budget::admit(state, command.project)?;
-    check_revision(state, command)?;
-    check_count(state, command)?;
+    check_request(state, command)?;
     let (image, size) = check_size(state, command, has_root_volume)?;
     kept::admit(state, command.project, Some(image.id))?;
     let isolation = project::find(state, command.project)?.isolation_of_host(&image)?;
@@ -189,6 +186,14 @@ fn find_network(state: &State, command: &LaunchInstances) -> Result<NetworkId, R
             .map(|network| network.id)
             .ok_or(Refusal::NoAddress),
     }
+}
+
+/// The checks that depend on neither the image nor the type.
+fn check_request(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
+    project::find(state, command.project)?;
+    budget::admit(state, command.project)?;
+    check_revision(state, command)?;
+    check_count(state, command)
 }
 
 fn check_revision(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {

@@ -13,6 +13,7 @@ use crate::cluster::trust;
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
 use crate::compute::instance_type::{self, InstanceType};
+use crate::compute::room;
 use crate::identity::project;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
@@ -149,6 +150,7 @@ pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outc
     if let Some(name) = &command.instance_type {
         let mut next = fitting_type(state, &before, name)?;
         check_devices(state, &before, &next)?;
+        let releases = room::is_released(state, command.project, &next);
         if command.keeps_disk {
             next.disk = next.disk.min(after.disk);
         }
@@ -158,6 +160,10 @@ pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outc
             (after.desired, after.state) == (DesiredState::Stopped, InstanceState::Stopped);
         if is_stopped || crate::storage::loss::lacks_disk(state, &after) {
             after.take_next_type();
+        }
+        // A type that keeps its memory promises room for a start, so that is taken now.
+        if is_stopped && !releases {
+            after.room = None;
         }
     }
     check_room(state, &before, &after)?;
@@ -228,24 +234,19 @@ pub(crate) fn check_room(
         devices: None,
         ..new
     };
-    if (increase.vcpus, increase.memory.0, increase.disk.0) == (0, 0, 0) {
+    // What it takes on its host also depends on whether it releases its room.
+    let mut stored = after.clone();
+    room::follow(state, Some(before), &mut stored);
+    let more = NodeUse::of_instance(&stored).with(NodeUse::of_instance(before), false);
+    if (increase.vcpus, increase.memory.0, increase.disk.0) != (0, 0, 0) {
+        crate::billing::budget::admit(state, after.project)?;
+        // The first row, the instance count, does not change. A quota that was lowered below its
+        // usage blocks only increases of that resource.
+        let rows = project::quota_rows(state, after.project, &increase, 1);
+        let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
+        project::check(&increases.collect::<Vec<_>>())?;
+    } else if (more.vcpus, more.memory.0, more.disk.0) == (0, 0, 0) {
         return Ok(());
-    }
-    crate::billing::budget::admit(state, after.project)?;
-    // The first row, the instance count, does not change. A quota that was lowered below its usage
-    // blocks only increases of that resource.
-    let rows = project::quota_rows(state, after.project, &increase, 1);
-    let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
-    project::check(&increases.collect::<Vec<_>>())?;
-    // A stopped instance of a type that releases its memory needs none for its new size.
-    let is_releasing = state
-        .instance_types
-        .get(&after.instance_type)
-        .is_some_and(|size| size.releases_memory);
-    let mut more = NodeUse::of_instance(after).with(NodeUse::of_instance(before), false);
-    if is_releasing && after.state == InstanceState::Stopped {
-        more.vcpus = 0;
-        more.memory = Mib(0);
     }
     let used = state.node_use(after.node);
     let misfit = match state.nodes.get(&after.node) {

@@ -70,16 +70,10 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         let records = before.iter().chain([&instance]);
         records.for_each(|record| crate::cluster::node::settle(state, record.node));
     }
-    // A guest that runs already takes its room without a check: QEMU's overhead when its class gets
-    // hours, or all of it when a restored cluster finds it.
-    let is_unchecked = |before: &Instance| {
-        let runs_without_grant = !before.holds_room() && instance.is_up() && !instance.is_asleep();
-        instance.room.is_some() && (before.room.is_none() || runs_without_grant)
-    };
-    if before.as_ref().is_some_and(is_unchecked) {
-        crate::cluster::node::review(state, instance.node);
-    }
     if let Some(before) = &before {
+        if takes_room_unchecked(before, &instance) {
+            crate::cluster::node::review(state, instance.node);
+        }
         crate::cluster::node::overcommit::count_sleeper(state, before, &instance);
     }
     // A move that is under way reacts to the change, once the record is stored.
@@ -89,6 +83,13 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if let Some((before, after)) = moving {
         moves::follow(state, &before, &after);
     }
+}
+
+/// A guest that runs already takes its room without a check: QEMU's overhead when its class gets
+/// hours, or all of it when a restored cluster finds it.
+fn takes_room_unchecked(before: &Instance, after: &Instance) -> bool {
+    let runs_without_grant = !before.holds_room() && after.is_up() && !after.is_asleep();
+    after.room.is_some() && (before.room.is_none() || runs_without_grant)
 }
 
 /// Returns whether the change affects what the instance reserves, or on which host.

@@ -69,6 +69,7 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
 /// Returns whether the instance waits, and no move is in the way. A move's own stop needs room too.
 fn is_ready(state: &State, instance: &Instance) -> bool {
     instance.wait().is_some()
+        && !instance.is_vacating()
         && (instance.desired == DesiredState::Stopped
             || moves::of_instance(state, instance.id).is_none())
 }
@@ -127,6 +128,16 @@ pub fn has_room(state: &State, host: &Node, instance: &Instance) -> bool {
         && device::choose(state, host, instance.device_need()).is_some()
 }
 
+/// Returns the move that would take a waiting instance to any other host.
+pub fn some_move(state: &State, instance: &Instance) -> Operation {
+    let anywhere = Grant {
+        instance: instance.id,
+        host: instance.node,
+        operation: OperationId(0),
+    };
+    begin::for_room(state, &anywhere, instance, Vec::new())
+}
+
 /// Returns whether a move could take a waiting instance to the host, if that had room for it to run.
 pub fn is_target(state: &State, host: &Node, planned: &Operation) -> bool {
     let load = begin::load(state, planned);
@@ -183,6 +194,7 @@ pub(crate) fn hold(state: &State, instance: &mut Instance, devices: Vec<u32>) {
     let granted_for = instance.last_release();
     if let Some(room) = &mut instance.room {
         room.is_held = true;
+        room.is_vacating = false;
         room.wait = None;
         room.devices = devices;
         room.granted_at = state.time;
@@ -229,7 +241,7 @@ pub fn sacrifice(state: &State, instance: &Instance) -> Option<Sacrifice> {
 /// Returns whether the instance holds room that it will release without further help.
 pub fn is_leaving(state: &State, instance: &Instance) -> bool {
     let Some(room) = instance.room.as_ref().filter(|room| room.is_held) else {
-        return false;
+        return instance.is_vacating();
     };
     let falls_asleep = room.is_vm
         && instance.is_up()

@@ -65,22 +65,26 @@ pub(super) fn place_of(state: &State, instance: &Instance) -> Wait {
     });
     if super::is_in_lesson(state, instance) {
         wait.round = LESSON_ROUND;
+    } else if let Some(round) = round_of_lab(state, instance) {
+        // A new server waits before it becomes a member, so it may have a later round of its own.
+        wait.round = round;
     } else if wait.round == LESSON_ROUND {
         wait.round = next_round(state, instance);
     }
     wait
 }
 
+fn round_of(waiting: &Instance) -> Option<u64> {
+    Some(waiting.wait()?.round).filter(|round| *round != LESSON_ROUND)
+}
+
+/// Returns the first round in which a server of the instance's lab waits.
+fn round_of_lab(state: &State, instance: &Instance) -> Option<u64> {
+    let members = lab::members(state, instance.member()?.lab).into_iter();
+    members.filter_map(|(_, member)| round_of(member)).min()
+}
+
 fn next_round(state: &State, instance: &Instance) -> u64 {
-    let round_of =
-        |waiting: &Instance| Some(waiting.wait()?.round).filter(|round| *round != LESSON_ROUND);
-    let lab = instance
-        .member()
-        .into_iter()
-        .flat_map(|member| lab::members(state, member.lab));
-    if let Some(round) = lab.into_iter().find_map(|(_, member)| round_of(member)) {
-        return round;
-    }
     let current = in_order(state)
         .find_map(round_of)
         .unwrap_or(LESSON_ROUND + 1);

@@ -1,15 +1,13 @@
 //! Stops the VMs that should hand their devices on: those that are idle, and those whose turn is over
 //! while another waits. Each is warned first, and goes on if the cause ends meanwhile.
 
-use std::collections::BTreeMap;
+mod awaited;
 
 use nube_types::TimestampMs;
 use nube_types::limits::DEVICE_WARNING_MS;
 
-use super::{grant, queue};
+use super::grant;
 use crate::cluster::event::Note;
-use crate::cluster::node::device;
-use crate::cluster::operation::moves;
 use crate::cluster::problem;
 use crate::compute::instance::{self, power};
 use crate::{Instance, InstanceState, Reason, State};
@@ -32,31 +30,6 @@ fn warning_ms(seconds: u32) -> u64 {
     DEVICE_WARNING_MS.min(u64::from(seconds) * 1000 / 2)
 }
 
-/// Returns how many devices of each name are awaited, beyond those that are free or about to be.
-fn shortages(state: &State, holders: &[Instance]) -> BTreeMap<String, usize> {
-    let mut shortages = BTreeMap::<String, usize>::new();
-    let unserved =
-        queue::in_order(state).filter(|waiting| moves::of_instance(state, waiting.id).is_none());
-    for need in unserved.filter_map(Instance::device_need) {
-        *shortages.entry(need.name.to_string()).or_default() += need.count as usize;
-    }
-    for (name, shortage) in &mut shortages {
-        let open_hosts = state.hosts().filter(|host| host.why_closed().is_none());
-        let free: usize = open_hosts
-            .map(|host| device::free(state, host, name).len())
-            .sum();
-        let leaving = holders
-            .iter()
-            .filter(|holder| grant::is_leaving(state, holder));
-        let of_name = leaving
-            .filter_map(Instance::device_need)
-            .filter(|need| need.name.as_str() == name);
-        *shortage =
-            shortage.saturating_sub(free + of_name.map(|need| need.count as usize).sum::<usize>());
-    }
-    shortages
-}
-
 pub(crate) fn advance(state: &mut State) {
     let holders = state
         .derived
@@ -67,17 +40,12 @@ pub(crate) fn advance(state: &mut State) {
     if holders.is_empty() {
         return;
     }
-    let mut shortages = shortages(state, &holders);
+    let awaited = awaited::holders(state);
     for holder in holders {
         let Some((room, need)) = holder.room.as_ref().zip(holder.device_need()) else {
             continue;
         };
-        let shortage = shortages.entry(need.name.to_string()).or_default();
-        let is_awaited = *shortage > 0
-            && state
-                .nodes
-                .get(&holder.node)
-                .is_some_and(|host| host.reachable);
+        let is_awaited = awaited.contains(&holder.id);
         let held_ms = state.time.since_ms(room.granted_at);
         let ended_turn = need.turn_s.filter(|turn_s| {
             is_awaited && held_ms + warning_ms(*turn_s) >= u64::from(*turn_s) * 1000
@@ -87,14 +55,14 @@ pub(crate) fn advance(state: &mut State) {
             .as_ref()
             .is_some_and(|sleep| sleep.last.is_idle);
         let has_failed = is_awaited && holder.state == InstanceState::Failed;
-        if has_failed || ended_turn.is_some() {
-            *shortage = shortage.saturating_sub(need.count as usize);
-        }
 
         if has_failed {
             grant::vacate(state, holder);
-        } else if let Some(turn_s) = ended_turn.filter(|_| holder.is_up()) {
-            warn_or_stop(state, holder, warning_ms(turn_s), Reason::TurnOver);
+        } else if let Some(turn_s) = ended_turn {
+            // A VM that is starting again keeps the warning that it has had.
+            if holder.is_up() {
+                warn_or_stop(state, holder, warning_ms(turn_s), Reason::TurnOver);
+            }
         } else if let Some(idle_s) = idle_seconds(&holder).filter(|_| is_idle) {
             warn_or_stop(state, holder, warning_ms(idle_s), Reason::IdleWithDevice);
         } else if room.stops_at.is_some() {
