@@ -90,16 +90,7 @@ pub struct GuestSpec {
     #[serde(default, skip_serializing_if = "Wiring::is_plain")]
     pub wiring: Wiring,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pci_devices: Vec<PciSpec>,
-}
-
-/// A device of the host that a VM gets. Its texts are only compared with what the host has.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct PciSpec {
-    pub address: String,
-    pub model: String,
-    /// If it is empty, any device of that model at that address will do.
-    pub serial: String,
+    pub pci_devices: Vec<crate::host::pci::PciSpec>,
 }
 
 /// A guest's interfaces besides its port. Where they lead is part of the network's records.

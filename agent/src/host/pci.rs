@@ -17,7 +17,15 @@ use nube_proto::v1::PciDevice;
 pub use self::card::Card;
 use self::card::{Function, Obstacle, VFIO};
 use super::{lock, tool};
-use crate::guest::PciSpec;
+
+/// A device of the host that a VM gets. Its texts are only compared with what the host has.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PciSpec {
+    pub address: String,
+    pub model: String,
+    /// If it is empty, any device of that model at that address will do.
+    pub serial: String,
+}
 
 #[derive(Debug)]
 pub struct Pci {

@@ -20,7 +20,8 @@ use nube_types::limits::{
 use nube_types::{InstanceId, Name, PlacementEpoch};
 
 use crate::guest::keys::Login;
-use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PciSpec, PortSpec, Tpm, Windows};
+use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec, Tpm, Windows};
+use crate::host::pci::PciSpec;
 use crate::network::spec::mac;
 use crate::reconciler::instance::{Desire, DesiredInstance, Version};
 
@@ -148,8 +149,6 @@ fn guest(
     let datasource = windows
         .as_ref()
         .map_or(image_wire.datasource(), |_| Datasource::ConfigDrive);
-    let without_token = datasource == Datasource::NocloudNet;
-    let config_drive = datasource == Datasource::ConfigDrive;
     let login = login(&image_wire, spec.key_changes.unwrap_or_default())?;
     let guest = GuestSpec {
         login,
@@ -176,11 +175,11 @@ fn guest(
             .transpose()?,
         metadata_only: datasource == Datasource::Ec2,
         cold: spec.cold,
-        without_token,
+        without_token: datasource == Datasource::NocloudNet,
         requires_kvm: spec.requires_kvm,
         hardware,
         uefi_variables: spec.uefi_variables.to_vec(),
-        config_drive,
+        config_drive: datasource == Datasource::ConfigDrive,
         project: spec.project_id.parse().ok(),
         disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second))
             .filter(|limits| *limits != (0, 0)),

@@ -7,8 +7,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use nube_proto::v1::ScalingGroupState;
 use nube_scheduler::{Fleet, Request};
+use nube_state::cluster::node::device;
 use nube_state::cluster::operation::moves;
 use nube_state::command::{NewInstance, StepScalingGroup};
+use nube_state::compute::room;
 use nube_state::compute::scaling_group::autoscale::{Load, Window};
 use nube_state::compute::scaling_group::{GroupMember, Phase, members, plan, step};
 use nube_state::network::uplink;
@@ -24,6 +26,7 @@ use crate::auth::secret;
 use crate::context::{Context, SharedContext};
 use crate::placement;
 use crate::placement::fleet::Hosts;
+use crate::placement::lessons::{self, Reservations};
 use crate::wire::convert;
 
 const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
@@ -103,9 +106,20 @@ fn place(
     avoid: Avoid<'_>,
 ) -> Vec<(NodeId, Explanation)> {
     let template = &group.template;
-    let disk = placement::with_image(state, template.image, size.disk);
-    let size = (size.vcpus, size.memory, disk);
-    let mut request = placement::request(state, template.image, size, &template.needs);
+    let releases = room::is_released(state, group.project, &size);
+    let (vcpus, memory, disk) = match releases {
+        true => room::size_of(&size, !size.for_containers),
+        false => (size.vcpus, size.memory, size.disk),
+    };
+    let needed = (
+        vcpus,
+        memory,
+        placement::with_image(state, template.image, disk),
+    );
+    let mut request = placement::request(state, template.image, needed, &template.needs);
+    let devices = size.devices.as_deref();
+    let gives_way = releases && !size.for_containers && devices.is_none();
+    let reservations = (!gives_way && lessons::exist(state)).then(|| Reservations::of(state));
     let project = state.projects.get(&group.project);
     let image = state.images.get(&template.image);
     if let Some(Ok(needed)) = project
@@ -124,12 +138,28 @@ fn place(
     // Skip unsuitable hosts only if a suitable one exists. Otherwise `apply` refuses with the real
     // cause, whereas a lack of capacity would make an update delete a member.
     let skips_some = index.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
-    let is_allowed =
-        |node: &Node| !(skips_some && is_unsuitable(node)) && extras.allows(&node.facts.zone);
-    let is_limited = skips_some || !extras.places.is_empty();
+    let is_allowed = |node: &Node| {
+        let spares_lessons = reservations
+            .as_ref()
+            .is_none_or(|reserved| reserved.admit(node.facts.id, needed));
+        let is_suitable = !(skips_some && is_unsuitable(node)) && extras.allows(&node.facts.zone);
+        is_suitable && spares_lessons && device::choose(state, node, devices).is_some()
+    };
+    let is_limited =
+        skips_some || !extras.places.is_empty() || devices.is_some() || reservations.is_some();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = allowed_fleet.as_mut().unwrap_or(&mut index.fleet);
-    spread(state, fleet, (&request, count), by_host, &avoid)
+    let mut chosen = spread(state, fleet, (&request, count), by_host, &avoid);
+    if let Some(mut reservations) = reservations {
+        chosen.retain(|(node, _)| {
+            let is_admitted = reservations.admit(*node, needed);
+            if is_admitted {
+                reservations.take(*node, needed);
+            }
+            is_admitted
+        });
+    }
+    chosen
 }
 
 /// Chooses, up to `count` times, the host with the fewest members in the zone with the fewest.

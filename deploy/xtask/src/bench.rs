@@ -247,6 +247,10 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
     if names.contains(&Name::Placement) {
         release(&["-p", "nube-scheduler", "--example", "place_rate"])?;
     }
+    build_images(root, names)
+}
+
+fn build_images(root: &Path, names: &[Name]) -> Result<()> {
     let boots = [
         Name::Launch,
         Name::Images,

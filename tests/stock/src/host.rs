@@ -33,11 +33,11 @@ const SPARE_DEVICE: [&str; 10] = [
     "-device",
     "intel-iommu,intremap=on,caching-mode=on",
     "-device",
-    "pcie-root-port,id=slot,chassis=1",
+    "pcie-root-port,id=card,chassis=1",
     "-drive",
     "file=spare.raw,format=raw,if=none,id=spare",
     "-device",
-    "nvme,bus=slot,drive=spare,serial=spare",
+    "nvme,bus=card,drive=spare,serial=spare",
 ];
 const SPARE_DISK_BYTES: u64 = 16 << 20;
 

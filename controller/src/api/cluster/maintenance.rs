@@ -6,6 +6,7 @@ use nube_present::health::named;
 use nube_proto::v1;
 use nube_proto::v1::maintenance_service_server::MaintenanceService;
 use nube_state::billing::account::project_name;
+use nube_state::cluster::node::device;
 use nube_state::cluster::operation;
 use nube_state::cluster::operation::moves::Move;
 use nube_state::command::EvacuateNode;
@@ -18,7 +19,7 @@ use nube_types::{NodeId, OperationId};
 use tonic::{Request, Response, Status};
 
 use crate::api::mutate::{self, Done, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::reconcile::moves::immovable;
@@ -37,6 +38,20 @@ pub(super) fn moves(done: &Done, is_wanted: impl Fn(&Move) -> bool) -> Vec<v1::O
         .filter(|operation| operation.as_move().is_some_and(&is_wanted))
         .map(|operation| storage::operation(&done.state, operation, true))
         .collect()
+}
+
+/// Warns of the VMs that the evacuation of a host stops, because they have its devices.
+pub(super) fn warn_of_device_users(state: &State, node: NodeId) {
+    let users = BTreeMap::from_iter(device::users(state, node).map(|(_, user)| (user.id, user)));
+    for user in users
+        .into_values()
+        .filter(|user| operation::moves::of_instance(state, user.id).is_some())
+    {
+        let name = format!("{}/{}", project_name(state, user.project), user.name);
+        warning::add(format!(
+            "`{name}` has a device, so it cannot move live; it is stopped, and starts on a host that offers one"
+        ));
+    }
 }
 
 /// Describes what enters the cluster through this host and cannot move.
@@ -149,6 +164,7 @@ impl MaintenanceService for Service {
         };
         let done = mutate(&self.context, &change, &permit, begin).await?;
         let node = resolve::node(&done.state, &change.node)?.facts.id;
+        warn_of_device_users(&done.state, node);
         Ok(Response::new(v1::MaintenanceMoves {
             operations: moves(&done, |moving| moving.from == node),
             warnings: fixed_entries(&done.state, node),

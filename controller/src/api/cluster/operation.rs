@@ -105,6 +105,7 @@ impl OperationService for Service {
         };
         let done = mutate(&self.context, &change, &permit, evacuate).await?;
         let node = resolve::node(&done.state, &change.node)?.facts.id;
+        super::maintenance::warn_of_device_users(&done.state, node);
         let operations = super::maintenance::moves(&done, |moving| moving.from == node);
         Ok(Response::new(v1::EvacuateNodeResponse { operations }))
     }

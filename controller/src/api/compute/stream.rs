@@ -168,21 +168,17 @@ pub async fn tunnel(
     let Some(Message::Open(open_request)) = first else {
         return Err(status::invalid("open", "required in the first message"));
     };
-    let port = match open_request.port {
-        0 => SSH_PORT,
-        1..=65535 => open_request.port,
-        _ => return Err(status::invalid("port", "1 to 65535")),
-    };
+    let port = tunnel_port(open_request.port)?;
     if open_request.wait_ms > WAIT_MS_MAX {
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
     check_no_exam(&context.views.now(), &caller)?;
-    let instance = match open_request.knock {
+    let probe = open_request.knock;
+    let instance = match probe {
         true => find(context, caller.project, &open_request.instance).await?,
         false => find_awake(context, caller.project, &open_request.instance).await?,
     };
     let wait_ms = open_request.wait_ms;
-    let probe = open_request.knock;
     let half_close = open_request.half_close;
     let kind = Kind::Tunnel(TunnelTarget {
         port,
@@ -309,4 +305,12 @@ pub fn guarded<T: Send + 'static>(
             }
         }
     })
+}
+
+fn tunnel_port(requested: u32) -> Result<u32, Status> {
+    match requested {
+        0 => Ok(SSH_PORT),
+        1..=65535 => Ok(requested),
+        _ => Err(status::invalid("port", "1 to 65535")),
+    }
 }

@@ -80,10 +80,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         kind: kind(state, instance).into(),
         has_user_data: !instance.user_data_sealed.is_empty()
             && image.is_none_or(|image| image.spec.disk_format != state::DiskFormat::Application),
-        next_instance_type: instance
-            .next_type
-            .as_ref()
-            .map_or_else(String::new, |next| next.name.clone()),
+        next_instance_type: super::id_or_empty(instance.next_type.as_ref().map(|next| &next.name)),
         ssh_key_state: ssh_key_state.into(),
         ssh_key_problem,
         volume_ids: volumes.map(|volume| volume.id.to_string()).collect(),

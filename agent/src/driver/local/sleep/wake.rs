@@ -47,7 +47,7 @@ impl SleepTask<'_> {
     /// Waits until something changes. Returns the traffic that wakes the instance, if it has room.
     async fn rest(&self, frames: &mut HeldFrames) -> Option<Cause> {
         let mut status = self.status.subscribe();
-        let (orders, wish) = {
+        let (orders, pending_cause) = {
             let current = status.borrow();
             (current.journal.orders.clone(), current.should_wake())
         };
@@ -58,14 +58,14 @@ impl SleepTask<'_> {
             is_new
         });
         let has_changed = |status: &Status| {
-            let can_wake = wish.is_some() && !status.journal.lacks_room();
+            let can_wake = pending_cause.is_some() && !status.journal.lacks_room();
             status.journal.orders != orders
                 || !status.is_suspended
-                || status.should_wake() != wish
+                || status.should_wake() != pending_cause
                 || can_wake
         };
         let traffic = tokio::select! {
-            traffic = frames.until_traffic(&self.status), if wish.as_ref().is_none_or(Cause::is_work) => traffic,
+            traffic = frames.until_traffic(&self.status), if pending_cause.as_ref().is_none_or(Cause::is_work) => traffic,
             _ = status.wait_for(has_changed) => return None,
         };
         if !self.status.borrow().journal.lacks_room() {

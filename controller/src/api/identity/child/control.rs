@@ -74,25 +74,12 @@ pub async fn run(
         }
     };
     rehearse(&state, permit, &commands)?;
-    if lacks_servers && commands.is_empty() {
-        return launch(
-            context,
-            permit,
-            change,
-            (child.project, seat(child)?),
-            Start::Now,
-        )
-        .await;
-    } else if lacks_servers {
-        let step = change.aside();
-        launch(
-            context,
-            permit,
-            &step,
-            (child.project, seat(child)?),
-            Start::Now,
-        )
-        .await?;
+    if lacks_servers {
+        let place = (child.project, seat(child)?);
+        if commands.is_empty() {
+            return launch(context, permit, change, place, Start::Now).await;
+        }
+        launch(context, permit, &change.aside(), place, Start::Now).await?;
     }
     change.end_dry_run()?;
     // The last command carries the request's id, so that a retry resets nothing twice.

@@ -97,7 +97,7 @@ fn reserved(cloud: &Cloud) -> Result<(i64, i64, i64)> {
 
 #[test]
 #[ignore = "suite compute"]
-fn a_host_whose_disk_is_reserved_for_saved_memory_refuses_and_says_so() -> Result<()> {
+fn a_host_whose_disk_is_reserved_for_saved_memory_refuses_with_that_cause() -> Result<()> {
     let host = Host {
         memory_mib: 16_384,
         disk_mib: 6_000,
@@ -141,7 +141,7 @@ fn a_host_whose_disk_is_reserved_for_saved_memory_refuses_and_says_so() -> Resul
 
 #[test]
 #[ignore = "suite compute"]
-fn the_quote_says_whether_a_launch_would_wait() -> Result<()> {
+fn the_quote_reports_whether_a_launch_would_wait() -> Result<()> {
     let cloud = &up(1, &[SMALL_HOST])?;
     let quote = |options: &str| format!("launch micro --dry-run {options}");
     let note = |options: &str| -> Result<String> {

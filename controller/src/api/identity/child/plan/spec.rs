@@ -49,6 +49,18 @@ pub struct Spec {
     quota: Option<v1::ChildQuota>,
 }
 
+/// Returns the roster's rows, and passes its notes on as warnings.
+async fn read_roster(
+    file: impl AsRef<[u8]> + Send + 'static,
+    choices: roster::Choices,
+) -> Result<Vec<Row>, Status> {
+    let parsed = tokio::task::spawn_blocking(move || roster::parse(file.as_ref(), &choices)).await;
+    let parsed = parsed.map_err(|error| status::fault("reading a roster", &error))?;
+    let roster = parsed.map_err(|rule| status::invalid("roster", rule))?;
+    roster.notes.into_iter().for_each(warning::add);
+    Ok(roster.rows)
+}
+
 impl Spec {
     pub async fn read(
         context: &Context,
@@ -96,11 +108,7 @@ impl Spec {
             team_column: request.team_column,
             domain: request.domain,
         };
-        let parsed =
-            tokio::task::spawn_blocking(move || roster::parse(&request.roster, &choices)).await;
-        let parsed = parsed.map_err(|error| status::fault("reading a roster", &error))?;
-        let roster = parsed.map_err(|rule| status::invalid("roster", rule))?;
-        roster.notes.into_iter().for_each(warning::add);
+        let rows = read_roster(request.roster, choices).await?;
         let empty_seat = Seat {
             class: class.clone(),
             team: String::new(),
@@ -112,7 +120,7 @@ impl Spec {
         Ok(Self {
             parent,
             class,
-            seats: seats(roster.rows, &empty_seat)?,
+            seats: seats(rows, &empty_seat)?,
             limits,
             hours: request
                 .hours

@@ -97,7 +97,7 @@ fn settled_queue(cloud: &Cloud, running: usize) -> Result<Vec<Server>> {
     })
 }
 
-fn assert_says_why(queue: &[Server]) {
+fn assert_explains_wait(queue: &[Server]) {
     for (ahead, server) in (0..).zip(queue) {
         let place = match ahead {
             0 => "and is next".to_owned(),
@@ -223,13 +223,13 @@ fn a_hundred_starts_at_once_take_turns_and_wait_unbilled() -> Result<()> {
     in_both_projects(cloud, "start")?;
     let queue = settled_queue(cloud, 0)?;
     assert_eq!(queue.len(), 100);
-    assert_says_why(&queue);
+    assert_explains_wait(&queue);
     assert_takes_turns(&queue);
     assert_unbilled(cloud, &queue)?;
 
     ctl(cloud, "stop --label plug=yes --wait")?;
     let rest = settled_queue(cloud, ALL_SLOTS)?;
-    assert_says_why(&rest);
+    assert_explains_wait(&rest);
     assert_unbilled(cloud, &rest)?;
     let served = serve(cloud, &[])?;
     assert_eq!(served.len(), 100);
@@ -276,7 +276,7 @@ fn a_new_leader_keeps_each_place_and_deadline_and_serves_the_queue() -> Result<(
     let names = Vec::from_iter(running.iter().map(|server| server.name.as_str()));
     ctl(cloud, &format!("--project red stop {}", names.join(" ")))?;
     kill_leader()?;
-    assert_says_why(&settled_queue(cloud, 2 * SLOTS)?);
+    assert_explains_wait(&settled_queue(cloud, 2 * SLOTS)?);
     assert_eq!(serve(cloud, &[])?.len(), queue.len());
     let runs = runs(cloud)?;
     assert_eq!(runs.values().filter(|own| own.len() == 1).count(), 24);
@@ -307,7 +307,7 @@ fn a_dead_host_holds_up_only_its_own_servers() -> Result<()> {
     ] {
         launch(cloud, "blue", &format!("--name blue-{name} {options}"))?;
     }
-    assert_says_why(&settled_queue(cloud, 3 * SLOTS)?);
+    assert_explains_wait(&settled_queue(cloud, 3 * SLOTS)?);
 
     let paused = cloud.process("node-2")?;
     paused.pause()?;
