@@ -105,6 +105,18 @@ impl Status {
         self.journal.apply_settings(orders);
     }
 
+    /// Continues the journal of an earlier agent, or of the host that the VM has come from. Settings
+    /// that the leader has sent meanwhile stay in force.
+    pub fn continue_journal(&mut self, mut journal: Journal, key: Option<[u8; 32]>) {
+        journal.orders.key = key;
+        journal.resume(now_ms());
+        let received = std::mem::replace(&mut self.journal, journal).orders;
+        if received.key.is_some() {
+            self.apply_settings(received);
+        }
+        self.is_suspended = self.journal.last.is_asleep;
+    }
+
     pub(super) fn keep_awake(&mut self, cause: Cause) {
         match self.is_suspended {
             true => self.wake_later(cause.clone()),
@@ -283,5 +295,29 @@ impl Status {
             at.elapsed().as_secs(),
             left.as_secs()
         )
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn settings_that_come_before_the_journal_of_an_arriving_vm_stay_in_force() {
+        let mut journal = Journal::default();
+        journal.add(1, |entry| entry.is_asleep = true);
+        let mut received = SleepSettings::default();
+        received.key = Some([7; 32]);
+        received.runs = true;
+
+        let mut arrived = Status::default();
+        arrived.apply_settings(received.clone());
+        arrived.continue_journal(journal.clone(), None);
+        assert!(arrived.is_suspended);
+        assert_eq!(arrived.journal.orders, received);
+
+        let mut restarted = Status::default();
+        restarted.continue_journal(journal, Some([9; 32]));
+        assert_eq!(restarted.journal.orders.key, Some([9; 32]));
     }
 }

@@ -296,6 +296,7 @@ mod test {
             harsh: true,
             data: true,
             labs: true,
+            room: true,
             restores: true,
             without: vec!["rot".to_owned(), "pauses".to_owned()],
             only_faults: Some(vec![0, 7, 12]),

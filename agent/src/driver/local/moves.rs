@@ -214,12 +214,8 @@ impl LocalDriver {
         let instance = record.spec.instance;
         let mut slot = self.slot(instance).await;
         if move_spec.is_asleep && record.is_incoming {
-            let directory = self.host.directory(instance);
-            let mut saved =
-                save::Saved::read(&directory).map_err(|error| DriverError::host(STEP, error))?;
-            saved.follow_move(&move_spec.volumes);
-            saved.write(&directory).map_err(fault(STEP))?;
-            self.recover_run(&mut slot, &record, &[]).await?;
+            self.adopt_luggage(&mut slot, &record, &move_spec.volumes)
+                .await?;
         }
         if std::mem::take(&mut record.is_incoming) {
             nube_failpoint::reach("move-finishing");

@@ -241,8 +241,21 @@ impl SleepTask<'_> {
         unless_absent(self.driver.host.cgroups.set_frozen(&self.id.hex(), false))
     }
 
+    /// A move's new host gets the settings before the move has installed the journal that they refer to.
+    async fn until_arrived(&self) {
+        const POLL: std::time::Duration = std::time::Duration::from_millis(10);
+        while self
+            .driver
+            .record(self.id)
+            .is_ok_and(|record| record.is_incoming)
+        {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
     /// Alternates between the two phases for as long as the instance exists.
     async fn run(self) {
+        self.until_arrived().await;
         self.finish_adopted_wake().await;
         loop {
             let mut held = None;
@@ -389,19 +402,17 @@ impl LocalDriver {
         let Some(journal) = journal else {
             return self.adopt(slot, record, pids).await;
         };
+        let key = std::fs::read(key_directory(self.host.config.node).join(id.hex()))
+            .ok()
+            .and_then(|bytes| bytes.try_into().ok());
+        let status = self
+            .sleepers
+            .track(id, |status| status.continue_journal(journal, key));
         let task = SleepTask {
             driver: self,
             id,
-            status: self.sleepers.track(id, |status| status.journal = journal),
+            status,
         };
-        let key = std::fs::read(task.key_file())
-            .ok()
-            .and_then(|bytes| bytes.try_into().ok());
-        task.status.send_modify(|status| {
-            status.journal.orders.key = key;
-            status.journal.resume(now_ms());
-            status.is_suspended = status.journal.last.is_asleep;
-        });
         if task.is_asleep() && is_vm(&record.spec) {
             self.end_processes(slot, id).await?;
             lock(&self.reserved_mib).remove(&id);

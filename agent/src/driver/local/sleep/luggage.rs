@@ -1,15 +1,19 @@
 //! What a sleeping VM takes along to another host, beside its disks and the file of its memory.
 
 use std::io;
+use std::sync::Arc;
 
 use nube_os::durable;
 use nube_types::InstanceId;
 use serde::{Deserialize, Serialize};
 
 use super::JOURNAL;
-use crate::driver::local::LocalDriver;
+use crate::driver::local::{LocalDriver, Slot};
+use crate::error::{DriverError, fault};
 use crate::runtime::qemu::save::Saved;
+use crate::sandbox::record::Record;
 use crate::sleep::Journal;
+use crate::volume::VolumeSpec;
 
 #[derive(Serialize, Deserialize)]
 pub struct Luggage {
@@ -58,5 +62,21 @@ impl LocalDriver {
             &serde_json::to_vec(&luggage.journal)?,
             0o600,
         )
+    }
+
+    /// Continues the sleep of a VM that has arrived, with the settings that this host has for it.
+    pub(in crate::driver::local) async fn adopt_luggage(
+        &self,
+        slot: &mut Slot,
+        record: &Record,
+        volumes: &[Arc<VolumeSpec>],
+    ) -> Result<(), DriverError> {
+        const STEP: &str = "continue its sleep";
+        let id = record.spec.instance;
+        let directory = self.host.directory(id);
+        let mut saved = Saved::read(&directory).map_err(|error| DriverError::host(STEP, error))?;
+        saved.follow_move(volumes);
+        saved.write(&directory).map_err(fault(STEP))?;
+        self.recover_run(slot, record, &[]).await.map(drop)
     }
 }
