@@ -191,6 +191,11 @@ fn a_server_that_keeps_its_memory_goes_to_a_host_that_no_lesson_needs() -> Resul
     let hosts = [1_900, 600].map(|memory_mib| Host { memory_mib, ..HOST });
     let school = School::open(&hosts)?;
     let cloud = &school.cloud;
+    // Two empty hosts may have the same score.
+    ctl(
+        cloud,
+        "launch micro --type n1.micro --node node-2 --wait running",
+    )?;
     let quote = json(cloud, "launch micro --type n1.micro --dry-run")?;
     assert_eq!(quote["placements"][0]["hosts"][0]["node_name"], "node-1");
 
