@@ -168,7 +168,7 @@ proptest! {
     })]
 
     #[test]
-    #[ignore = "CI"]
+    #[ignore = "suite compute"]
     fn no_history_oversubscribes_a_host_or_waits_for_ever(
         steps in prop::collection::vec((0..44_u8, 0..840_usize, 0..840_usize), 1..200)
     ) {
