@@ -37,6 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // An image is large, and most messages to hosts are small.
     config.boxed(".nube.agent.v1.FilesTarget.image");
     config.boxed(".nube.agent.v1.InstanceSpec.media");
+    config.boxed(".nube.agent.v1.InstanceSpec.saved_memory");
     config.boxed(".nube.agent.v1.StreamUp.message.backup");
     tonic_prost_build::configure()
         .bytes(".")

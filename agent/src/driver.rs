@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::CaptureTarget;
 use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
+use nube_proto::agent::v1::{CaptureTarget, MemoryTarget};
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, MetricsPeriod, MetricsSample, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpStream, UnixStream};
@@ -26,6 +26,7 @@ use crate::error::DriverError;
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::process::Run;
 use crate::runtime::exec::{Failed, Running};
+use crate::runtime::qemu::{MemoryCopy, Pace};
 use crate::runtime::{Allocate, DiskCopy};
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::GuestEnded;
@@ -210,6 +211,26 @@ pub trait Driver: Send + Sync + 'static {
         space: Allocate<'_>,
     ) -> impl Future<Output = Result<DiskCopy, DriverError>> + Send {
         self.copy_disk(instance, epoch, space)
+    }
+
+    /// Copies a running VM's memory and its layer at one instant. The VM goes on in any case.
+    fn copy_memory(
+        &self,
+        _instance: InstanceId,
+        _request: &MemoryTarget,
+        _space: Allocate<'_>,
+        _pace: Pace,
+    ) -> impl Future<Output = Result<MemoryCopy, DriverError>> + Send {
+        std::future::ready(Err(DriverError::host("save memory", UNSUPPORTED)))
+    }
+
+    /// Checks that this host can resume the memory in a cached file.
+    fn check_memory(
+        &self,
+        _path: std::path::PathBuf,
+        _key: [u8; 32],
+    ) -> impl Future<Output = anyhow::Result<()>> + Send {
+        std::future::ready(Err(anyhow::anyhow!(UNSUPPORTED)))
     }
 
     /// Copies disks at one instant into unnamed raw files, for a backup. Several disks must belong

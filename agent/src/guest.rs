@@ -1,6 +1,7 @@
 //! The specification of an instance, and the seed data that its guest reads.
 
 pub mod config_drive;
+pub mod identity;
 pub mod ignition;
 mod iso;
 pub mod keys;
@@ -91,6 +92,17 @@ pub struct GuestSpec {
     pub wiring: Wiring,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pci_devices: Vec<crate::host::pci::PciSpec>,
+    #[serde(skip)]
+    pub saved_memory: Option<Box<SavedMemory>>,
+}
+
+/// The memory that a VM resumes with a new disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedMemory {
+    /// The cache treats the encrypted file as a raw disk.
+    pub file: ImageSpec,
+    /// Never logged, and never stored beside the file.
+    pub key: [u8; 32],
 }
 
 /// A guest's interfaces besides its port. Where they lead is part of the network's records.
@@ -168,6 +180,7 @@ impl GuestSpec {
         (0..CD_DRIVES)
             .filter_map(|drive| self.disc(drive))
             .chain(self.rescue())
+            .chain(self.saved_memory.as_ref().map(|memory| &memory.file))
     }
 
     /// It boots from a disc although only QEMU can load its own kernel, so this run cannot return

@@ -8,43 +8,43 @@ mod chunks;
 mod disk;
 mod exec;
 mod import;
+mod memory;
 mod metrics;
 mod reader;
 mod screen;
 mod serial;
 mod traffic;
+mod tunnel;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::chunks::{send_all, send_log};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::stream::BoxStream;
 use nube_proto::agent::v1::CaptureTarget;
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
 use nube_proto::agent::v1::{
-    BackupTarget, ConvertTarget, DiskTarget, GrowTarget, MountReport, NameTarget, OpenStream,
-    PasswordReport, PasswordTarget, StreamDown, StreamOpened, StreamUp, TunnelTarget, open_stream,
-    stream_up,
+    BackupTarget, ConvertTarget, DiskTarget, FilesTarget, GrowTarget, MemoryTarget, MountReport,
+    NameTarget, OpenStream, PasswordReport, PasswordTarget, StreamOpened, StreamUp, TunnelTarget,
+    open_stream, stream_up,
 };
 use nube_types::limits::{
     CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
 };
 use nube_types::{InstanceId, PlacementEpoch, Queue, Share, Shares};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt};
-use tonic::Status;
+
 use tonic::transport::Channel;
 
 use crate::driver::Driver;
 use crate::error::DriverError;
-use crate::guest::ImageSpec;
+use crate::guest::{ImageSpec, SavedMemory};
 use crate::image::CopyStore;
 use crate::network::published::Sites;
 use crate::reconciler::convert;
@@ -71,9 +71,6 @@ const NAME_WAIT: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_secs(4 * 3600);
 /// Chunks under way to a controller that reads slowly; then the guest waits.
 const CHUNKS_UNDER_WAY: usize = 4;
-/// First read; doubled while reads fill it, so that an idle shell is cheap and
-/// a copy is fast.
-const READ_BYTES_FIRST: usize = 8 * 1024;
 
 /// Serves streams, with a total limit and a limit per instance.
 pub struct Streams<D> {
@@ -164,7 +161,7 @@ impl<D: Driver> Streams<D> {
         let down = account.downward(down.into_inner());
         match target {
             Err(error) => Err(error),
-            Ok(Target::Tunnel(guest)) => splice(guest, up, down).await,
+            Ok(Target::Tunnel(guest)) => tunnel::splice(guest, up, down).await,
             Ok(Target::Listens) => send_log(&Bytes::new(), up, down).await,
             Ok(Target::Log(log)) => send_log(&log, up, down).await,
             Ok(Target::Capture(file)) => send_all(file, up, down).await,
@@ -187,7 +184,14 @@ impl<D: Driver> Streams<D> {
                     .await
             }
             Ok(Target::Reader) => self.readers.serve(&*self.driver, project, up, down).await,
-            Ok(Target::Files(image)) => disk::answer(self.disks.fetch(*image), up, down).await,
+            Ok(Target::Memory(id, request)) => {
+                self.disks
+                    .send_with_memory(&*self.driver, (id, &request), up, down)
+                    .await
+            }
+            Ok(Target::Files(image, memory)) => {
+                disk::answer(self.disks.fetch(&*self.driver, *image, memory), up, down).await
+            }
             Ok(Target::Grow(id, grow)) => {
                 let epoch = PlacementEpoch(grow.placement_epoch);
                 let growing = self.driver.grow_disk(id, epoch, grow.disk_mib);
@@ -248,13 +252,8 @@ impl<D: Driver> Streams<D> {
             },
             Some(open_stream::Kind::Disk(disk)) => Ok(Target::Disk(id, *disk)),
             Some(open_stream::Kind::Backup(request)) => Target::backup(id, request),
-            Some(open_stream::Kind::Files(files)) => {
-                let image = files.image.clone().ok_or("no image was named")?;
-                Ok(Target::Files(Box::new(convert::image(
-                    *image,
-                    files.base_format,
-                )?)))
-            }
+            Some(open_stream::Kind::Memory(request)) => Ok(Target::Memory(id, request.clone())),
+            Some(open_stream::Kind::Files(files)) => Target::files(files.clone()),
             Some(open_stream::Kind::Convert(request)) => Ok(Target::Convert(request.clone())),
             Some(open_stream::Kind::Reader(_)) => Ok(Target::Reader),
             Some(open_stream::Kind::Grow(grow)) => Ok(Target::Grow(id, *grow)),
@@ -365,7 +364,8 @@ enum Target {
     Exec(InstanceId, Share<InstanceId>),
     Disk(InstanceId, DiskTarget),
     Backup(Vec<(DiskId, BackupTarget)>),
-    Files(Box<ImageSpec>),
+    Memory(InstanceId, MemoryTarget),
+    Files(Box<ImageSpec>, Option<Box<SavedMemory>>),
     Convert(ConvertTarget),
     Reader,
     Grow(InstanceId, GrowTarget),
@@ -384,6 +384,16 @@ impl Target {
         disks.collect::<Result<_, _>>().map(Self::Backup)
     }
 
+    fn files(request: FilesTarget) -> Result<Self, String> {
+        let image = request.image.ok_or("no image was named")?;
+        let image = convert::image(*image, request.base_format)?;
+        let memory = request
+            .saved_memory
+            .map(convert::saved_memory)
+            .transpose()?;
+        Ok(Self::Files(Box::new(image), memory.map(Box::new)))
+    }
+
     /// Returns a target that sends one encoded message.
     fn message(answer: Result<impl prost::Message, DriverError>) -> Result<Self, String> {
         let answer = answer.map_err(|error| error.to_string())?;
@@ -398,79 +408,6 @@ async fn send(up: &mpsc::Sender<StreamUp>, data: Bytes) -> Result<(), String> {
     up.send(message)
         .await
         .map_err(|_| "the controller left".to_owned())
-}
-
-/// Copies both ways until both halves ended, one failed, or nothing moved.
-async fn splice(
-    guest: TcpStream,
-    up: mpsc::Sender<StreamUp>,
-    down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
-) -> Result<(), String> {
-    let (reader, writer) = guest.into_split();
-    let (last_activity, mut activity) = watch::channel(Instant::now());
-    let copies = async {
-        tokio::try_join!(
-            to_client(reader, up, &last_activity),
-            to_guest(writer, down, &last_activity)
-        )
-    };
-    let idle = async {
-        loop {
-            let until = *activity.borrow_and_update() + IDLE_MAX;
-            if timeout_at(until, activity.changed()).await.is_err() {
-                return;
-            }
-        }
-    };
-    tokio::select! {
-        copied = copies => copied.map(|_| ()),
-        () = idle => Err("idle for too long".to_owned()),
-    }
-}
-
-/// Ends its half by dropping the sender.
-async fn to_client(
-    mut guest: OwnedReadHalf,
-    up: mpsc::Sender<StreamUp>,
-    last_activity: &watch::Sender<Instant>,
-) -> Result<(), String> {
-    let mut read_bytes = READ_BYTES_FIRST;
-    let mut buffer = BytesMut::new();
-    loop {
-        buffer.reserve(read_bytes);
-        let count = guest
-            .read_buf(&mut buffer)
-            .await
-            .map_err(|e| e.to_string())?;
-        if count == 0 {
-            return Ok(());
-        }
-        if count >= read_bytes {
-            read_bytes = (read_bytes * 2).min(CHUNK_BYTES);
-        }
-        last_activity.send_replace(Instant::now());
-        while !buffer.is_empty() {
-            let chunk = buffer.split_to(buffer.len().min(CHUNK_BYTES)).freeze();
-            send(&up, chunk).await?;
-        }
-    }
-}
-
-/// Ends its half with a TCP FIN.
-async fn to_guest(
-    mut guest: OwnedWriteHalf,
-    mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
-    last_activity: &watch::Sender<Instant>,
-) -> Result<(), String> {
-    while let Some(chunk) = down.next().await {
-        let chunk = chunk.map_err(|status| status.message().to_owned())?;
-        guest
-            .write_all(&chunk.data)
-            .await
-            .map_err(|e| e.to_string())?;
-        last_activity.send_replace(Instant::now());
-    }
-    guest.shutdown().await.map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

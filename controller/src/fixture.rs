@@ -105,6 +105,7 @@ impl ClusterFixture {
             layer: None,
             disk_use: DiskUse::Unknown,
             boot: None,
+            memory: None,
         }));
         cluster.done(Command::RegisterNode(facts(NodeId(1))));
         cluster.done(Command::RegisterNode(facts(NodeId(2))));

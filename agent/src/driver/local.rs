@@ -38,6 +38,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use nube_proto::agent::v1::MemoryTarget;
 use nube_proto::agent::v1::{
     BootReport, CaptureTarget, Inventory, LinkReport, LinksTarget, ScreenshotTarget,
 };
@@ -220,11 +221,7 @@ impl Driver for LocalDriver {
     }
 
     async fn start(&self, instance: InstanceId) -> Result<Run, DriverError> {
-        let check = self.runtime(&self.record(instance)?.spec).start_check();
-        let started = self.start_guest(instance).await;
-        started
-            .inspect(|_| self.starts.succeeded(check))
-            .inspect_err(|error| self.starts.failed(check, instance, error))
+        self.start_and_count(instance).await
     }
 
     async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
@@ -317,6 +314,20 @@ impl Driver for LocalDriver {
         space: Allocate<'_>,
     ) -> Result<DiskCopy, DriverError> {
         self.copy_own_disk((instance, epoch), space, false).await
+    }
+
+    async fn copy_memory(
+        &self,
+        instance: InstanceId,
+        request: &MemoryTarget,
+        space: Allocate<'_>,
+        pace: qemu::Pace,
+    ) -> Result<qemu::MemoryCopy, DriverError> {
+        self.copy_with_memory(instance, request, space, pace).await
+    }
+
+    async fn check_memory(&self, path: std::path::PathBuf, key: [u8; 32]) -> anyhow::Result<()> {
+        self.qemu.check_memory(path, key).await
     }
 
     async fn copy_layer(

@@ -22,6 +22,8 @@ pub struct Login {
 pub enum When {
     Boot,
     Running,
+    /// The guest runs with the keys of the VM that it is a copy of.
+    Copied,
 }
 
 /// Printed while cloud-init may still install the keys that the instance started with.
@@ -50,6 +52,7 @@ pub fn script(spec: &GuestSpec, when: When) -> String {
     let when = match when {
         When::Boot => "boot",
         When::Running => "running",
+        When::Copied => "copied",
     };
     let variables = [
         ("instance", spec.instance.to_string()),
@@ -63,13 +66,21 @@ pub fn script(spec: &GuestSpec, when: When) -> String {
         ("unfinished", UNFINISHED.to_owned()),
         ("root", String::new()),
     ];
-    let variables = variables.map(|(name, value)| format!("{name}={}\n", quote(&value)));
-    let code = include_str!("keys.sh").lines();
-    let code = code.filter(|line| !line.trim_start().starts_with('#'));
+    with_variables(&variables, include_str!("keys.sh"))
+}
+
+/// Returns a script without its comments, preceded by shell variables.
+pub(super) fn with_variables(variables: &[(&str, String)], code: &str) -> String {
+    let assignments = variables
+        .iter()
+        .map(|(name, value)| format!("{name}={}\n", quote(value)));
+    let code = code
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
     format!(
         "#!/bin/sh\n{}{}\n",
-        variables.concat(),
-        code.collect::<Vec<_>>().join("\n")
+        String::from_iter(assignments),
+        Vec::from_iter(code).join("\n")
     )
 }
 

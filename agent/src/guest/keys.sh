@@ -39,7 +39,7 @@ plan() {
 	while read -r marker line; do
 		[ -n "$marker" ] || continue
 		markers="$markers$marker$nl" lines="$lines$line$nl"
-		[ "$version" -gt 0 ] || continue
+		[ "$version" -gt 0 ] || [ "$when" = copied ] || continue
 		[ "$since" -gt 0 ] && has "$recorded" "$marker" || additions="$additions$marker $line$nl"
 	done <<EOF
 $keys
@@ -123,14 +123,14 @@ edit_all() {
 main() {
 	read_record
 	# A reboot from inside the guest gets the seed that the instance was started with.
-	[ "$when" = running ] || [ "$since" -le "$version" ] || exit 0
+	[ "$when" != boot ] || [ "$since" -le "$version" ] || exit 0
 	is_unfinished='' done=$version
 	if [ -e "$root/run/cloud-init/enabled" ] &&
 		[ ! -e "$root/var/lib/cloud/instances/$instance/sem/config_scripts_user" ]; then
 		is_unfinished=yes done=0
 	fi
 	plan
-	if [ "$when" = running ] && [ -f "$seed" ]; then
+	if [ "$when" != boot ] && [ -f "$seed" ]; then
 		printf %s "$lines" >"$seed" || fail "cannot write $seed"
 		# This server reads the seed, so that copies of the disk have no keys.
 		! grep -qs /run/nube/seed/ "$root/etc/ssh/sshd_config.d/nube.conf" || additions=''
@@ -145,7 +145,7 @@ main() {
 		printf 'nube-keys %s %s\n%s' "$instance" "$done" "$markers" >"$record" ||
 			fail "cannot write $record"
 	fi
-	if [ "$when" = running ]; then
+	if [ "$when" != boot ]; then
 		[ -z "$is_unfinished" ] || echo "$unfinished"
 		echo "$confirmation"
 	elif [ "$version" -gt 0 ]; then

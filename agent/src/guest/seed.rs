@@ -91,7 +91,7 @@ fn network(port: &PortSpec) -> String {
 
 /// The DNS search domain. A confined guest has no resolver, and neither has one whose older
 /// record has no network name.
-fn domain(port: &PortSpec) -> Option<String> {
+pub(super) fn domain(port: &PortSpec) -> Option<String> {
     (!port.network_name.is_empty() && !port.is_confined).then(|| domain_of(&port.network_name))
 }
 
@@ -352,6 +352,7 @@ pub(super) mod test {
             windows: None,
             wiring: crate::guest::Wiring::default(),
             pci_devices: Vec::new(),
+            saved_memory: None,
         }
     }
 

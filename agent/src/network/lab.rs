@@ -350,6 +350,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         windows: None,
         wiring: crate::guest::Wiring::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 

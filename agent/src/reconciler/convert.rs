@@ -20,7 +20,9 @@ use nube_types::limits::{
 use nube_types::{InstanceId, Name, PlacementEpoch};
 
 use crate::guest::keys::Login;
-use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec, Tpm, Windows};
+use crate::guest::{
+    DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec, SavedMemory, Tpm, Windows,
+};
 use crate::host::pci::PciSpec;
 use crate::network::spec::mac;
 use crate::reconciler::instance::{Desire, DesiredInstance, Version};
@@ -192,8 +194,29 @@ fn guest(
         windows,
         wiring,
         pci_devices: spec.pci_devices.into_iter().map(pci_device).collect(),
+        saved_memory: spec
+            .saved_memory
+            .map(|memory| saved_memory(*memory).map(Box::new))
+            .transpose()?,
     };
     media::add(guest, spec.media)
+}
+
+pub fn saved_memory(memory: v1::SavedMemory) -> Result<SavedMemory, String> {
+    let (disk_sha256, disk_size_bytes) = blob("memory", memory.file)?;
+    let file = ImageSpec {
+        disk_sha256,
+        disk_size_bytes,
+        disk_format: DiskFormat::Raw,
+        boot: None,
+        seed_volume: false,
+        uefi: false,
+        layer: None,
+    };
+    let key = memory.key[..]
+        .try_into()
+        .map_err(|_| "the memory has no key")?;
+    Ok(SavedMemory { file, key })
 }
 
 fn pci_device(device: nube_proto::v1::PciDevice) -> PciSpec {

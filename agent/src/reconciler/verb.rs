@@ -113,14 +113,12 @@ async fn perform_in_lane<D: Driver, I: Images>(
         }
     };
     let work = AssertUnwindSafe(work).catch_unwind();
-    let failure = match tokio::time::timeout(deadline(verb), work).await {
+    let limit = deadline(verb) + time_to_resume(verb, &desired);
+    let failure = match tokio::time::timeout(limit, work).await {
         Ok(Ok(Ok(done))) => return done,
         Ok(Ok(Err(reason))) => reason,
         Ok(Err(_panic)) => "the agent has a bug: this step panicked".to_owned(),
-        Err(_late) => format!(
-            "no answer from the host within {} s",
-            deadline(verb).as_secs()
-        ),
+        Err(_late) => format!("no answer from the host within {} s", limit.as_secs()),
     };
     if verb == Verb::Start {
         // A half-started process must not survive a start that is reported as failed.
@@ -202,6 +200,20 @@ fn deadline(verb: Verb) -> Duration {
         Verb::PowerButton => 10,
         Verb::Remove => 300,
     })
+}
+
+/// Returns the further time of a start that loads a snapshot's memory.
+fn time_to_resume(verb: Verb, desired: &DesiredInstance) -> Duration {
+    const SLOW_DISK_BYTES_PER_S: u64 = 20 << 20;
+    match &desired.desire {
+        Desire::Running(spec)
+            if verb == Verb::Start
+                && let Some(memory) = &spec.saved_memory =>
+        {
+            Duration::from_secs(memory.file.disk_size_bytes / SLOW_DISK_BYTES_PER_S)
+        }
+        _ => Duration::ZERO,
+    }
 }
 
 fn label(verb: Verb) -> &'static str {

@@ -41,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 use self::boot_snapshot::{BootSnapshots, SnapshotBuilder};
 pub use self::command_line::MACHINE_TYPE;
 use self::guest_agent::GuestAgent;
+pub use self::migrate::snapshot::take::{MemoryCopy, Pace};
 pub(crate) use self::migrate::{Offer, save};
 pub use self::start::check_isolation;
 use super::exec::{Failed, Running};
@@ -72,6 +73,7 @@ pub struct Qemu {
     host: Arc<Host>,
     pub(crate) snapshots: Arc<BootSnapshots>,
     builder: SnapshotBuilder,
+    memories: migrate::snapshot::Memories,
     /// One connection per run, owned by that run's clock task.
     guest_agents: Mutex<HashMap<InstanceId, Weak<GuestAgent>>>,
 }
@@ -84,6 +86,7 @@ impl Qemu {
             snapshots: Arc::new(BootSnapshots::open(directory)),
             builder: SnapshotBuilder::new(host.config.clone(), host.cgroups.clone(), stop),
             guest_agents: Mutex::default(),
+            memories: migrate::snapshot::Memories::default(),
             host,
         }
     }
@@ -199,7 +202,7 @@ impl Runtime for Qemu {
             Accelerator::Tcg => command_line::translation_mib(spec.memory_mib),
         };
         let mut memory_mib = spec.memory_mib + spec.memory_mib / 8 + translation_mib + OVERHEAD_MIB;
-        // Reading the memory of a boot snapshot may charge the cgroup for all of it a second time.
+        // The mapped memory of a snapshot may charge the cgroup for all of it a second time.
         if self.read_mark(spec).exists() {
             memory_mib += spec.memory_mib;
         }
@@ -271,6 +274,10 @@ impl Runtime for Qemu {
         context: Context,
         lock: Lock,
     ) -> Result<Live, DriverError> {
+        self.discard_unconfirmed(record)?;
+        if let Some(memory) = self.memory_to_resume(record)? {
+            return self.resume_snapshot(record, memory, context, lock).await;
+        }
         let live = self.resume_or_boot(record, context, lock).await?;
         tpm::bind(&self.host, record, &live);
         self.attach_guest_agent(record.spec.instance, &live);
@@ -284,6 +291,11 @@ impl Runtime for Qemu {
         if tpm::is_swtpm(process.run.pid) {
             return Ok(None);
         }
+        if self.is_unconfirmed(context.instance)? {
+            process.kill().await?;
+            return Ok(None);
+        }
+
         let connection = reconnect(&context).await;
         if let Some((control, _)) = &connection {
             // Cancel any disk copy that an earlier agent started.
@@ -292,6 +304,8 @@ impl Runtime for Qemu {
                 process.kill().await?;
                 return Ok(None);
             }
+            self.end_interrupted_snapshot(context.instance, &process.run, control)
+                .await;
             pause::adopt(&context, control).await;
         }
         let instance = context.instance;

@@ -59,7 +59,10 @@ impl Record {
             version: VERSION,
             uid,
             container_uid: None,
-            spec: spec.clone(),
+            spec: GuestSpec {
+                saved_memory: None,
+                ..spec.clone()
+            },
             disk: files.disk.clone(),
             boot: files.boot.clone(),
             layer: files.layer.clone(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::Either;
 use nube_types::InstanceId;
-use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, RwLock, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -88,6 +88,8 @@ pub struct Live {
     channel: Arc<Channel>,
     /// Notified when the guest's processors run again after a pause.
     pub resumed: Arc<Notify>,
+    /// Moves and copies of disks share this lock. A snapshot of the memory needs the VM for itself.
+    pub transfers: Arc<RwLock<()>>,
     stop: CancellationToken,
     cut: Arc<AtomicBool>,
     gone: watch::Receiver<bool>,
@@ -156,6 +158,7 @@ impl Live {
                 events,
             }),
             resumed: Arc::default(),
+            transfers: Arc::default(),
             stop: context.stop.clone(),
             cut: Arc::default(),
             gone,
@@ -248,6 +251,11 @@ impl Live {
     pub async fn power_button(&self) -> Result<(), qmp::Error> {
         let control = self.control().await?;
         control.ask("system_powerdown").await.map(|_| ())
+    }
+
+    /// Kills the process, and does not wait for its end.
+    pub fn kill(&self) -> io::Result<()> {
+        self.watched.kill()
     }
 
     /// Ends the process and waits until it is gone.

@@ -19,7 +19,7 @@ use super::serial::{finish_stream, until_closed};
 use super::{CHUNK_BYTES, send};
 use crate::driver::Driver;
 use crate::error::DriverError;
-use crate::guest::ImageSpec;
+use crate::guest::{ImageSpec, SavedMemory};
 use crate::image::CopyStore;
 use crate::reconciler::report::shorten;
 use crate::runtime::DiskCopy;
@@ -28,7 +28,7 @@ use crate::volume::DiskId;
 /// Concurrent copies would only compete for the disk with each other and with guests.
 const COPIES_MAX: usize = 1;
 /// A copy that takes longer holds up all that wait behind it.
-const COPYING_MAX: Duration = Duration::from_secs(3600);
+pub(super) const COPYING_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Copies {
     pub(super) copies: Arc<dyn CopyStore>,
@@ -83,8 +83,18 @@ impl Copies {
         finish_stream(up, down).await
     }
 
-    pub async fn fetch(&self, image: ImageSpec) -> Result<(), String> {
-        self.copies.image(&image).await.map(drop)
+    /// Fetches an image's files and its memory, and checks that this host can resume that.
+    pub async fn fetch<D: Driver>(
+        &self,
+        driver: &D,
+        image: ImageSpec,
+        memory: Option<Box<SavedMemory>>,
+    ) -> Result<(), String> {
+        self.copies.image(&image).await?;
+        let Some(memory) = memory else { return Ok(()) };
+        let cached = self.copies.image(&memory.file).await?;
+        let checked = driver.check_memory(cached.disk, memory.key).await;
+        checked.map_err(|error| format!("{error:#}"))
     }
 
     /// Copies the disk in the project's turn, and stores the copy in the cache.
@@ -104,6 +114,15 @@ impl Copies {
             Ok((copy, variables))
         };
         let (copy, variables) = self.in_turn(project, copying).await?;
+        self.keep(copy, variables).await
+    }
+
+    /// Hashes a copy and adds it to the cache, on a thread that may block.
+    pub(super) async fn keep(
+        &self,
+        copy: DiskCopy,
+        variables: Vec<u8>,
+    ) -> Result<(File, DiskCopied, Stored), String> {
         let copies = Arc::clone(&self.copies);
         let finish = move || finish(copy, variables, copies);
         let finished = tokio::task::spawn_blocking(finish).await;
@@ -130,10 +149,10 @@ pub async fn answer(
 
 /// A copy in the image cache, where clones find it. It is discarded on drop unless it was sent
 /// completely; a controller without space for it disconnects early.
-struct Stored {
+pub(super) struct Stored {
     copies: Arc<dyn CopyStore>,
     sha256: String,
-    is_wanted: bool,
+    pub(super) is_wanted: bool,
 }
 
 impl Drop for Stored {
@@ -168,6 +187,7 @@ fn finish(
         virtual_size_bytes: copy.virtual_size_bytes,
         disk_use: copy.disk_use.into(),
         uefi_variables: uefi_variables.into(),
+        memory: None,
     };
     Ok((file, copied, kept))
 }

@@ -1,9 +1,12 @@
 //! Tests of streams over real loopback sockets. Channels replace the controller.
 
-use nube_proto::agent::v1::ExecTarget;
+use nube_proto::agent::v1::{ExecTarget, StreamDown};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
+use super::tunnel::splice;
 use super::*;
 use crate::driver::Recovered;
 use crate::error::DriverError;
@@ -387,12 +390,16 @@ async fn files(streams: &Streams<Loopback>, sha256: &str) -> Option<stream_up::M
         kind: Some(open_stream::Kind::Files(files)),
         ..tunnel(0, 0)
     };
-    let Ok(Target::Files(image)) = streams.target(&open).await else {
+    let Ok(Target::Files(image, memory)) = streams.target(&open).await else {
         return None;
     };
     let (up, mut said) = mpsc::channel(CHUNKS_UNDER_WAY);
     let (reader, down) = mpsc::channel(1);
-    let fetching = disk::answer(streams.disks.fetch(*image), up, ReceiverStream::new(down));
+    let fetching = disk::answer(
+        streams.disks.fetch(&*streams.driver, *image, memory),
+        up,
+        ReceiverStream::new(down),
+    );
     let reading = async move {
         let answer = said.recv().await;
         drop(reader);

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use nube_proto::agent::v1::SavedMemory;
 use nube_proto::agent::v1::{
     Desired, DesiredInstance, FurtherInterface, InstanceSpec, KeyChanges, Media, Port, WarmImages,
 };
@@ -18,6 +19,7 @@ use nube_state::network::subnet;
 use nube_state::network::uplink;
 use nube_state::storage::backup::Backup;
 use nube_state::storage::loss::OwnDisk;
+use nube_state::storage::snapshot::memory::{self, Memory};
 use nube_state::storage::volume;
 use nube_state::{Blob, DesiredState, Eviction, Image, Instance, Snapshot, State};
 use nube_types::hardware::{Hardware, Os};
@@ -220,6 +222,13 @@ pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
     (message, base_format)
 }
 
+pub fn saved_memory(secret: &Secret, memory: &Memory) -> SavedMemory {
+    SavedMemory {
+        file: Some(convert::blob(&memory.file)),
+        key: secret.memory_key(memory.key_id).to_vec().into(),
+    }
+}
+
 /// The images that launches are likely to use: the newest versions of the public ones and the
 /// default project's, if their guests can resume from a boot snapshot.
 fn warm(state: &State) -> Vec<&Image> {
@@ -329,6 +338,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         backup_index: pending_backup(state, instance).map(|backup| convert::blob(&backup.index)),
         disk_mib_per_second: limits.mib_per_s,
         without_nesting: size.is_some_and(|size| size.without_nesting),
+        saved_memory: memory::pending(state, instance)
+            .map(|memory| Box::new(saved_memory(secret, memory))),
         ..devices(state, secret, instance)
     })
 }

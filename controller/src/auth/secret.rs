@@ -105,6 +105,11 @@ impl Secret {
         self.derive("sleep", &instance.0.to_be_bytes())
     }
 
+    /// Encrypts the memory of one snapshot.
+    pub fn memory_key(&self, key_id: u64) -> [u8; 32] {
+        self.derive("snapshot-memory", &key_id.to_be_bytes())
+    }
+
     /// Returns a Windows VM's first password.
     pub fn password(&self, instance: InstanceId) -> String {
         password_from(self.derive("password", &instance.0.to_be_bytes()))

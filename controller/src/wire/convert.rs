@@ -159,6 +159,20 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
             )
         }),
         disk_use: image.map_or(0, |image| disk_use(image.spec.disk_use).into()),
+        memory: image
+            .and_then(|image| image.spec.memory.as_deref())
+            .map(|memory| v1::SnapshotMemory {
+                stored_bytes: memory.file.size_bytes,
+                instance_type: memory.instance_type.clone(),
+                pause_ms: memory.pause_ms,
+                copy_problem: memory.copy_problem.clone(),
+            }),
+        lab_snapshot: id_or_empty(
+            snapshot
+                .lab
+                .and_then(|id| state.labs.get(&id))
+                .map(|lab| &lab.name),
+        ),
     }
 }
 

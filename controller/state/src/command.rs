@@ -179,9 +179,7 @@ commands! {
     /// An upload of a project has started or finished.
     50 since 0 NoteUpload(c: NoteUpload) => upload::record, Before upload::note_upload;
     51 since 0 CreateSnapshot(c: CreateSnapshot) => snapshot::create, After snapshot::note_create;
-    52 since 0 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
-        => snapshot::restore, After snapshot::note_restore;
-    /// Always accepted; its file stays while instances are based on it.
+    52 since 0 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId } => snapshot::restore, After snapshot::note_restore;
     53 since 0 DeleteSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
         => snapshot::delete, Before snapshot::note_delete;
     /// A key that a restore suspended is accepted again.
@@ -496,4 +494,7 @@ commands! {
     216 since 4 ChangeLabSettings { 0 c: lab::settings::Change } => lab::settings::change, After lab::settings::note;
     217 since 4 ChangeRoom { 0 c: room::grant::Change } => room::grant::change;
     218 since 4 ChangeDevice { 0 id: NodeId, 1 c: node::device::Change } => node::device::change, After node::device::note;
+    219 since 4 CreateLabSnapshot(c: Box<snapshot::lab::CreateLabSnapshot>) => snapshot::lab::create, After snapshot::lab::note_create;
+    220 since 4 ResumeSnapshots(c: snapshot::resume::ResumeSnapshots) => snapshot::resume::resume, After snapshot::resume::note;
+    221 since 4 DeleteLabSnapshot { 0 project: ProjectId, 1 id: nube_types::LabId } => snapshot::lab::delete, Before snapshot::lab::note_delete;
 }

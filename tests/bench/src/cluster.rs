@@ -255,6 +255,7 @@ pub fn image() -> anyhow::Result<Command> {
         layer: None,
         disk_use: nube_state::DiskUse::Unknown,
         boot: None,
+        memory: None,
     }))
 }
 

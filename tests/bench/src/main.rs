@@ -38,6 +38,7 @@ mod neighbors;
 mod network;
 mod remote_ports;
 mod room;
+mod running_copies;
 mod scale;
 mod scaling_group;
 mod simulated;
@@ -94,6 +95,8 @@ enum Part {
     Collection,
     /// Labs against plain containers, and a segment against a Linux bridge
     Labs,
+    /// Running labs and copies from snapshots with memory, against boot snapshots and a boot
+    RunningCopies,
     /// Requests through a published name against HAProxy set up by hand, and publishing among many
     Names,
     /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
@@ -133,6 +136,7 @@ fn main() -> anyhow::Result<()> {
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Collection => collection::run(args.quick)?,
         Part::Labs => labs::run(args.quick)?,
+        Part::RunningCopies => running_copies::run(args.quick)?,
         Part::Class => class::run(args.quick)?,
         Part::Names => names::run(args.quick)?,
         Part::Neighbors => neighbors::run(args.quick)?,

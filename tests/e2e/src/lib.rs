@@ -15,6 +15,7 @@ pub mod openssh;
 pub mod outsider;
 pub mod registry;
 pub mod resolver;
+pub mod running_lab;
 pub mod screen;
 pub mod user_data;
 pub mod web;

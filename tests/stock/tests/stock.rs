@@ -74,6 +74,20 @@ fn two_projects_take_turns_at_a_device_under_kvm() -> Result<()> {
 
 #[test]
 #[ignore = "suite stock"]
+fn a_running_vm_is_copied_under_kvm() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut debian_12(&mut test)?;
+    test.require("guide: the first instances", host, guide::first_instances)?;
+    test.check(
+        "running copy",
+        host,
+        sleep::running_copy_has_its_own_identity,
+    );
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock"]
 fn debian_12_is_a_good_neighbor() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut test.host("h1", Release::Debian12, ONLINE)?;

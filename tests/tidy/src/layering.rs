@@ -240,6 +240,7 @@ pub const CRATES: &[Crate] = &[
             "nube-state",
             "nube-agent",
             "nube-harness",
+            "nube-e2e",
         ],
         must_not_reach: &["raft", "sled", "nube-consensus"],
     },

@@ -5,12 +5,14 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
+use nube_proto::agent::v1::MemoryTarget;
 use nube_proto::v1::DiskUse;
 use nube_types::{InstanceId, PlacementEpoch};
 
 use super::{LocalDriver, locked, sleep};
 use crate::error::{DriverError, fault};
 use crate::host::{self, copy::copy};
+use crate::runtime::qemu::{MemoryCopy, Pace};
 use crate::runtime::{Allocate, DiskCopy, Locked};
 use crate::sandbox::record::Record;
 use crate::sleep::{Cause, Status};
@@ -58,6 +60,24 @@ impl LocalDriver {
         runtime
             .copy_disk(&record, locked, relock, space, as_layer)
             .await
+    }
+
+    pub(super) async fn copy_with_memory(
+        &self,
+        instance: InstanceId,
+        request: &MemoryTarget,
+        space: Allocate<'_>,
+        pace: Pace,
+    ) -> Result<MemoryCopy, DriverError> {
+        let _awake = self.sleepers.keep_awake(instance, COPY).await?;
+        let (record, locked) = self
+            .lock_disk(instance, PlacementEpoch(request.placement_epoch))
+            .await?;
+        let taken = self
+            .qemu
+            .take_snapshot((&record, locked), request, space, pace)
+            .await;
+        taken.map_err(|error| DriverError::host("save memory", format!("{error:#}")))
     }
 
     /// Copies disks at one instant, and gives up before the host's disk is full. The space cannot

@@ -38,6 +38,7 @@ impl LocalDriver {
         }
         let mut record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
         record.is_incoming = is_incoming;
+        slot.saved_memory.clone_from(&spec.saved_memory);
         // A container that runs must keep its range through a change of the configuration.
         record.container_uid = match &before {
             Some(before) => before.container_uid,

@@ -15,6 +15,20 @@ use crate::sandbox::process::Process;
 use crate::sandbox::record::Record;
 
 impl LocalDriver {
+    /// Starts the instance, and counts the result for the host's health.
+    pub(super) async fn start_and_count(&self, instance: InstanceId) -> Result<Run, DriverError> {
+        let check = self.runtime(&self.record(instance)?.spec).start_check();
+        // A tenant's guest can make its resume fail, which says nothing about the host.
+        let resumes_memory = self.slot(instance).await.saved_memory.is_some();
+        let started = self.start_guest(instance).await;
+        match &started {
+            Ok(_) => self.starts.succeeded(check),
+            Err(_) if resumes_memory => {}
+            Err(error) => self.starts.failed(check, instance, error),
+        }
+        started
+    }
+
     pub(super) async fn start_guest(&self, instance: InstanceId) -> Result<Run, DriverError> {
         let mut slot = self.slot(instance).await;
         let record = self.record(instance)?;
@@ -64,6 +78,9 @@ impl LocalDriver {
         lineages::extend(self.local_files(Some(&record.spec), volumes)).await?;
         let mut context = self.context(&record.spec);
         context.continues = slot.continues.take();
+        let mut record = record.clone();
+        record.spec.saved_memory.clone_from(&slot.saved_memory);
+        let record = &record;
         // The runtime shares the lock during the start, so that blocking work can keep it.
         let lock = Arc::new(slot);
         let live = self
@@ -72,7 +89,8 @@ impl LocalDriver {
             .await?;
         let mut slot = Arc::into_inner(lock).expect("a runtime keeps no lock after its start");
         self.host.guests.started(instance, &live.run);
-        slot.awaits_first_login = live.run.resumed;
+        let has_resumed_memory = slot.saved_memory.take().is_some();
+        slot.awaits_first_login = live.run.resumed || has_resumed_memory;
         let live = slot.live.insert(live);
         for disk in &disks {
             // The guest has the volume already and may have run, so the start must not be repeated.

@@ -162,6 +162,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         windows: None,
         wiring: crate::guest::Wiring::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 

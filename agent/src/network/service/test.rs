@@ -64,6 +64,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         windows: None,
         wiring: crate::guest::Wiring::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 

@@ -71,6 +71,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         windows: None,
         wiring: crate::guest::Wiring::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 

@@ -197,7 +197,7 @@ impl Qemu {
         }
         let volumes = &self.host.volumes;
         let _lock = match self.running_vm(record, locked).await? {
-            Vm::Running(control, guest) => {
+            Vm::Running(control, guest, _transfer) => {
                 return copy_running(volumes, &control, guest, &sources).await;
             }
             Vm::Stopped(lock) => lock,

@@ -18,36 +18,38 @@
 mod builder;
 mod file;
 mod ids;
+mod mode;
 mod queue;
 mod resume;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
+
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use nube_proto::machine;
 use nube_types::limits::{
     SSH_KEYS_PER_INSTANCE_MAX, SSH_PUBLIC_KEY_BYTES_MAX, USER_DATA_BYTES_MAX,
 };
-use nube_types::{InstanceId, NetworkId, PlacementEpoch, VolumeId};
+use nube_types::{InstanceId, NetworkId, PlacementEpoch};
 use rustix::fs::{MemfdFlags, OFlags, SealFlags};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 pub(crate) use self::builder::{CGROUP, SnapshotBuilder};
 use self::ids::Mark;
+pub use self::mode::StartMode;
 pub(crate) use self::resume::is_unfinished;
 use super::command_line::{self, Chain, Descriptors};
-use crate::guest::seed::{ENTROPY, SeedFiles};
+
 use crate::guest::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
 use crate::host::fingerprint::processor;
@@ -71,7 +73,7 @@ const _: () = assert!(
 /// The memfd's name, by which the agent finds the guest's memory in `/proc/PID/maps`.
 const MEMORY_NAME: &str = "nube-moment";
 /// QEMU's own name for a VM's memory. It refuses to resume with any other.
-const MEMORY_ID: &str = "pc.ram";
+pub(super) const MEMORY_ID: &str = "pc.ram";
 /// Snapshots may take this fraction (1/n) of the host's memory.
 const RESIDENT_PART: u64 = 8;
 /// One snapshot that fails to resume may be bad luck. After this many the image is at fault, and
@@ -96,117 +98,6 @@ pub struct BootSnapshot {
     disk: Option<File>,
     /// A guest has resumed from it since this agent started.
     has_served: AtomicBool,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub enum StartMode<'a> {
-    Boot,
-    /// Boot, then wait for an identity. The file backs the VM's memory.
-    Capture(&'a OwnedFd),
-    Resume(&'a BootSnapshot),
-    /// Wait for a VM that moves here, which may once have resumed from a snapshot.
-    Incoming {
-        was_resumed: bool,
-        /// The volumes that it has no device for yet.
-        unplugged: &'a [VolumeId],
-        /// The value of `-cpu`, unless it is the default.
-        cpu: Option<&'a str>,
-    },
-}
-
-impl<'a> StartMode<'a> {
-    pub fn unplugged(self) -> &'a [VolumeId] {
-        match self {
-            Self::Incoming { unplugged, .. } => unplugged,
-            _ => &[],
-        }
-    }
-
-    /// Whether the VM's memory is, or once was, that of a boot snapshot. This holds also after a
-    /// move, because the guest keeps the devices that it has seen.
-    pub fn has_snapshot_memory(self) -> bool {
-        !matches!(
-            self,
-            Self::Boot
-                | Self::Incoming {
-                    was_resumed: false,
-                    ..
-                }
-        )
-    }
-
-    /// The value of `-cpu`, unless it is the default.
-    pub fn cpu(self, config: &Settings) -> Option<String> {
-        match self {
-            Self::Incoming { cpu, .. } => cpu.map(str::to_owned),
-            // Otherwise QEMU leaves out what the host lacks, and the model is no longer common.
-            _ => config
-                .cpu_model
-                .as_ref()
-                .map(|model| format!("{model},enforce")),
-        }
-    }
-
-    /// Adds the [`SEED`] file to the seed of a VM with snapshot memory. A capture also pads the
-    /// other files, except for the entropy.
-    pub fn seed(self, mut files: SeedFiles) -> SeedFiles {
-        let identity_files = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
-        let mut text = match self {
-            Self::Boot
-            | Self::Incoming {
-                was_resumed: false, ..
-            } => return files,
-            Self::Capture(_) => {
-                identity_files.for_each(|(_, bytes)| bytes.resize(WAITING_BYTES, 0));
-                "wait".to_owned()
-            }
-            Self::Resume(_)
-            | Self::Incoming {
-                was_resumed: true, ..
-            } => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH);
-                let now = now.unwrap_or_default();
-                let now = format!("{}.{:09}", now.as_secs(), now.subsec_nanos());
-                identity_files.fold(now, |text, (_, bytes)| format!("{text} {}", bytes.len()))
-            }
-        }
-        .into_bytes();
-        text.resize(SEED_BYTES, 0);
-        files.push((SEED, text));
-        files
-    }
-
-    /// The file that backs the VM's memory.
-    pub fn memory(self) -> io::Result<Option<OwnedFd>> {
-        match self {
-            Self::Boot | Self::Incoming { .. } => Ok(None),
-            Self::Capture(memory) => memory.try_clone().map(Some),
-            Self::Resume(snapshot) => snapshot.memory.try_clone().map(Some),
-        }
-    }
-
-    /// QEMU arguments in addition to those for a normal boot.
-    pub fn arguments(self, memory: Option<RawFd>, memory_mib: u64) -> Vec<OsString> {
-        let (memory, share) = match (self, memory) {
-            (Self::Incoming { .. }, _) => {
-                return ["-incoming", "defer", "-S"].map(Into::into).into();
-            }
-            (_, None) => return Vec::new(),
-            (Self::Capture(_), Some(memory)) => (memory, "on"),
-            (_, Some(memory)) => (memory, "off"),
-        };
-        let object = format!(
-            "memory-backend-file,id={MEMORY_ID},size={memory_mib}M,\
-             mem-path=/proc/self/fd/{memory},share={share}"
-        );
-        let machine = format!("memory-backend={MEMORY_ID}");
-        let mut arguments = vec!["-object".into(), object.into()];
-        arguments.extend(["-machine".into(), machine.into()]);
-        if matches!(self, Self::Resume(_)) {
-            arguments.extend(["-incoming".into(), "defer".into()]);
-        }
-        arguments
-    }
 }
 
 /// The same VM without any tenant data.
@@ -256,6 +147,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         without_nesting: spec.without_nesting,
         login: crate::guest::keys::Login::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 
@@ -269,6 +161,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         || spec.root_volume.is_some()
         || spec.config_drive
         || spec.media.is_some()
+        || spec.saved_memory.is_some()
         || !spec.wiring.interfaces.is_empty()
         || !spec.hardware.devices.is_default()
     {
@@ -332,7 +225,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
 #[derive(Debug)]
 pub struct BootSnapshots {
     directory: PathBuf,
-    resident_bytes_max: u64,
+    pub(super) resident_bytes_max: u64,
     shared: Mutex<Shared>,
     /// Notified whenever a build ends.
     ends: watch::Sender<()>,
@@ -468,7 +361,7 @@ impl BootSnapshots {
 }
 
 /// An empty memfd. Any user may open it, because QEMU reopens it through `/proc/self/fd`.
-fn memory_file(name: &str, bytes: u64) -> io::Result<OwnedFd> {
+pub(super) fn memory_file(name: &str, bytes: u64) -> io::Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     let file = rustix::fs::memfd_create(name, flags)?;
     rustix::fs::ftruncate(&file, bytes)?;
@@ -476,7 +369,7 @@ fn memory_file(name: &str, bytes: u64) -> io::Result<OwnedFd> {
 }
 
 /// Makes the file immutable. Fails while a VM has a shared writable mapping of it.
-fn seal(file: &OwnedFd) -> io::Result<()> {
+pub(super) fn seal(file: &OwnedFd) -> io::Result<()> {
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     Ok(rustix::fs::fcntl_add_seals(file, seals)?)
 }

@@ -23,7 +23,9 @@ use nube_types::limits::CMDLINE_BYTES_MAX;
 use nube_types::net::METADATA;
 use serde_json::{Value, json};
 
-pub(super) use self::devices::{is_seed_writable, network_queues, volume as volume_device};
+pub(super) use self::devices::{
+    card_slots, is_seed_writable, network_queues, volume as volume_device,
+};
 use self::line::Line;
 pub(super) use self::passthrough::HostDevices;
 use super::volume;

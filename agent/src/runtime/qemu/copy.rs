@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use nube_proto::v1::DiskUse;
 use serde_json::{Value, json};
+use tokio::sync::OwnedRwLockReadGuard;
 
 use super::copier::{Copier, Disks};
 use super::guest_agent::GuestAgent;
@@ -31,6 +32,7 @@ use crate::runtime::{Allocate, DiskCopy, Locked};
 use crate::sandbox::process::Lock;
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
+use crate::sandbox::watch::Live;
 use crate::volume::Disk;
 use crate::volume::Volumes;
 
@@ -58,6 +60,13 @@ pub(super) const STAT_BLOCK_BYTES: u64 = 512;
 
 pub(super) fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("copy disk", error)
+}
+
+/// Returns how long a copy waits for the VM's guest agent.
+pub(super) fn agent_wait(live: &Live) -> Duration {
+    AGENT_START_MAX
+        .saturating_sub(live.run.age())
+        .min(AGENT_WAIT_MAX)
 }
 
 /// The name of a job and of its target.
@@ -119,20 +128,9 @@ impl Qemu {
         let mib = root
             .as_ref()
             .map_or(record.spec.disk_mib, |root| root.spec.size_mib);
-        let bytes = self
-            .expected_bytes(record, root.as_ref(), as_layer)
-            .map_err(fault)?;
-        let mut file = space(bytes).map_err(fault)?;
-        match record.layer.clone().filter(|_| as_layer) {
-            // The new layer takes the place of the old one, so that images never have two.
-            Some(layer) => {
-                let mut to = file.try_clone().map_err(fault)?;
-                host::blocking(move || io::copy(&mut File::open(layer)?, &mut to))
-                    .await
-                    .map_err(fault)?;
-            }
-            None => overlay::write_empty(&mut file, mib).map_err(fault)?,
-        }
+        let file = self
+            .new_copy(record, root.as_ref(), (mib, as_layer), space)
+            .await?;
         let job = Job {
             node: node_name(root.as_ref()),
             target: &file,
@@ -145,7 +143,7 @@ impl Qemu {
             actions: Vec::new(),
         };
         let disk_use = match self.running_vm(record, locked).await? {
-            Vm::Running(control, guest) => copy(&control, &[job], guest).await?,
+            Vm::Running(control, guest, _transfer) => copy(&control, &[job], guest).await?,
             Vm::Stopped(_lock) => self.copy_stopped(record, root.as_ref(), job).await?,
         };
         nube_failpoint::reach("disk-copied");
@@ -155,6 +153,29 @@ impl Qemu {
             virtual_size_bytes: mib << 20,
             disk_use,
         })
+    }
+
+    /// Creates the qcow2 file for a copy of a disk of this size, or for a layer.
+    pub(super) async fn new_copy(
+        &self,
+        record: &Record,
+        root: Option<&Disk>,
+        (mib, as_layer): (u64, bool),
+        space: Allocate<'_>,
+    ) -> Result<File, DriverError> {
+        let bytes = self.expected_bytes(record, root, as_layer).map_err(fault)?;
+        let mut file = space(bytes).map_err(fault)?;
+        match record.layer.clone().filter(|_| as_layer) {
+            // The new layer takes the place of the old one, so that images never have two.
+            Some(layer) => {
+                let mut to = file.try_clone().map_err(fault)?;
+                host::blocking(move || io::copy(&mut File::open(layer)?, &mut to))
+                    .await
+                    .map_err(fault)?;
+            }
+            None => overlay::write_empty(&mut file, mib).map_err(fault)?,
+        }
+        Ok(file)
     }
 
     /// Writes an image's disk to a raw file of this size that reads as zeros.
@@ -195,12 +216,15 @@ impl Qemu {
         };
         let instance = record.spec.instance;
         let control = live.control().await.map_err(fault)?;
-        let wait = AGENT_START_MAX
-            .saturating_sub(live.run.age())
-            .min(AGENT_WAIT_MAX);
+        let wait = agent_wait(live);
+        let transfers = Arc::clone(&live.transfers);
         let agent = self.guest_agent(instance, locked, wait).await.ok();
         let mark = freeze::mark_of(self.host.directory(instance).path());
-        Ok(Vm::Running(control, agent.map(|agent| (agent, mark))))
+        Ok(Vm::Running(
+            control,
+            agent.map(|agent| (agent, mark)),
+            transfers.read_owned().await,
+        ))
     }
 
     /// Runs a job in a copier that has opened this volume, or with `None` the VM's own disk.
@@ -254,7 +278,7 @@ impl Qemu {
 /// A VM whose disks are about to be copied.
 pub(super) enum Vm {
     /// The VM is not locked, so it may be stopped or removed meanwhile, which ends the jobs.
-    Running(Arc<Qmp>, Option<Guest>),
+    Running(Arc<Qmp>, Option<Guest>, OwnedRwLockReadGuard<()>),
     /// It stays locked, so that it starts only when its disks are free again.
     Stopped(Lock),
 }

@@ -16,6 +16,7 @@ mod mirror;
 pub(crate) mod save;
 mod sealed;
 mod send;
+pub(crate) mod snapshot;
 
 use std::io;
 use std::net::IpAddr;
@@ -78,6 +79,9 @@ pub struct Machine {
     knows_sleep: bool,
     /// The last move that has touched it.
     moving: Option<OperationId>,
+    /// A snapshot of its memory is under way, and may have paused it.
+    #[serde(default)]
+    is_being_saved: bool,
 }
 
 impl Machine {
@@ -91,6 +95,7 @@ impl Machine {
             cpu: mode.cpu(config),
             was_resumed: mode.has_snapshot_memory(),
             moving: None,
+            is_being_saved: false,
         }
     }
 
@@ -188,18 +193,23 @@ fn addresses(port: &PortSpec) -> Vec<IpAddr> {
 }
 
 impl Qemu {
-    /// This file exists once a move has begun to read the memory of a boot snapshot. That allocates
-    /// the holes of its memory file, which stay charged to the VM's cgroup, even after this run.
+    /// This file exists once the VM has mapped the memory of a snapshot. Touching a hole of that file
+    /// allocates a page in it, which stays charged to the VM's cgroup, even after this run.
     pub(super) fn read_mark(&self, spec: &GuestSpec) -> PathBuf {
         let directory = self.host.directory(spec.instance);
         directory.path().join("snapshot-read")
     }
 
-    /// Raises the memory limit of a VM from a boot snapshot, so that all of its memory can be read.
+    /// An agent before 0.5.0 resumed a boot snapshot without [`Self::allow_mapping`].
     fn allow_reading(&self, spec: &GuestSpec, live: &Live) -> io::Result<()> {
-        if !live.run.resumed {
-            return Ok(());
+        match live.run.resumed {
+            true => self.allow_mapping(spec),
+            false => Ok(()),
         }
+    }
+
+    /// Raises the VM's memory limit, because each of its pages may be charged to it twice.
+    pub(super) fn allow_mapping(&self, spec: &GuestSpec) -> io::Result<()> {
         std::fs::write(self.read_mark(spec), "")?;
         self.host
             .cgroups
@@ -264,6 +274,7 @@ impl Qemu {
                 was_resumed,
                 unplugged,
                 cpu,
+                memory: None,
             },
             &context,
             lock,

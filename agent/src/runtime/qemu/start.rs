@@ -36,9 +36,17 @@ const RESUME_QUIET: Duration = Duration::from_secs(2);
 const RESUME_BOOSTED: Duration = Duration::from_secs(13);
 
 /// Undoes what a resume has set, also if it is cancelled. After a crash, the next agent does.
-struct Resuming<'a>(&'a Context);
+pub(super) struct Resuming<'a>(&'a Context);
 
-impl Resuming<'_> {
+impl<'a> Resuming<'a> {
+    /// Taking its identity costs the guest a second of CPU time, which must not take a minute on a
+    /// busy host.
+    pub(super) fn begin(context: &'a Context) -> Result<Self, DriverError> {
+        let boosted = context.cgroups.boost(&context.instance.hex(), true);
+        boosted.map_err(fault("set CPU weight"))?;
+        Ok(Self(context))
+    }
+
     fn end_boost(&self) {
         let instance = self.0.instance;
         if let Err(error) = self.0.cgroups.boost(&instance.hex(), false) {
@@ -47,7 +55,7 @@ impl Resuming<'_> {
     }
 
     /// Reports a resume that takes long, and later ends its boost. Never returns.
-    async fn watch_duration(&self) -> std::convert::Infallible {
+    pub(super) async fn watch_duration(&self) -> std::convert::Infallible {
         tokio::time::sleep(RESUME_QUIET).await;
         self.0
             .resuming
@@ -125,11 +133,9 @@ impl Qemu {
         lock: Lock,
     ) -> Result<Spawned, DriverError> {
         let spec = &record.spec;
-        // Taking its identity costs the guest a second of CPU time, which must not take a minute on
-        // a busy host.
-        let boosted = context.cgroups.boost(&spec.instance.hex(), true);
-        boosted.map_err(fault("set CPU weight"))?;
-        let resuming = Resuming(context);
+        let resuming = Resuming::begin(context)?;
+        self.allow_mapping(spec)
+            .map_err(fault("raise memory limit"))?;
         snapshot
             .lay_disk(&self.host.directory(spec.instance), spec.epoch)
             .await?;

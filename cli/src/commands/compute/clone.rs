@@ -19,6 +19,7 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
         count: args.count,
         instance_type: args.instance_type.unwrap_or_default(),
         incremental: true,
+        memory: args.memory,
         ..Default::default()
     };
     let answer = client

@@ -135,6 +135,7 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         expose: args.expose,
         publish_port: args.publish.unwrap_or_default(),
         publish_with_login: args.publish_login,
+        resume_memory: args.resume,
         hardware: args.devices.message(),
         public_address: (args.public_address || args.no_public_address)
             .then_some(args.public_address),
@@ -192,6 +193,7 @@ fn template(args: Template) -> Result<LaunchInstancesRequest> {
         segments: args.segments,
         without_way_out: args.no_way_out,
         cold: args.cold,
+
         behavior: args.behavior.message(),
         sleep_policy: args.sleep.message(),
         new_volumes: args

@@ -9,8 +9,9 @@ use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::text::escape;
 use nube_proto::v1::{
-    CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, GetSnapshotRequest, Instance,
-    InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
+    CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, GetInstanceRequest,
+    GetSnapshotRequest, Instance, InstanceState, ListSnapshotsRequest, ListSnapshotsResponse,
+    RestoreSnapshotRequest, Snapshot,
 };
 
 use self::args::Snapshot as Verb;
@@ -19,14 +20,42 @@ use crate::commands::App;
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let snapshot = match verb {
-        Verb::Create { name, from } => create(&client, name, from).await?,
+        Verb::Create {
+            name,
+            from,
+            lab,
+            memory,
+        } => {
+            let request = CreateSnapshotRequest {
+                request_id: client.request_id(),
+                name,
+                instance: from.unwrap_or_default(),
+                lab: lab.unwrap_or_default(),
+                memory,
+                incremental: true,
+                ..Default::default()
+            };
+            let created = client
+                .slow(COPY_ATTEMPT_MAX)
+                .call("create snapshot", request)
+                .await?;
+            if !created.lab_snapshot.is_empty() {
+                return show_lab(app, &client, &created.lab_snapshot).await;
+            }
+            created
+        }
         Verb::Restore {
             snapshot,
+            boot,
             wait,
             wait_timeout,
         } => {
-            let restored = restore(&client, snapshot).await?;
-            return report_restore(app, &client, restored, wait.then_some(wait_timeout)).await;
+            let request = RestoreSnapshotRequest {
+                request_id: client.request_id(),
+                snapshot,
+                boot,
+            };
+            return restore(app, &client, request, wait.then_some(wait_timeout)).await;
         }
         Verb::List(filter) => {
             let request = ListSnapshotsRequest {
@@ -37,61 +66,92 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.list(&response, &response.snapshots);
         }
         Verb::Show { snapshot } => {
-            let request = GetSnapshotRequest { snapshot };
-            client.call("show snapshot", request).await?
+            let found = get(&client, &snapshot).await?;
+            if found.lab_snapshot == snapshot {
+                return show_lab(app, &client, &snapshot).await;
+            }
+            found
         }
         Verb::Delete { snapshot } => return delete(app, &client, snapshot).await,
     };
     app.output.details(&snapshot)
 }
 
-async fn create(client: &Client, name: String, instance: String) -> Result<Snapshot> {
-    let request = CreateSnapshotRequest {
-        request_id: client.request_id(),
-        name,
-        instance,
-        incremental: true,
-        ..Default::default()
+async fn get(client: &Client, snapshot: &str) -> Result<Snapshot> {
+    let request = GetSnapshotRequest {
+        snapshot: snapshot.to_owned(),
     };
-    client
-        .slow(COPY_ATTEMPT_MAX)
-        .call("create snapshot", request)
-        .await
+    client.call("show snapshot", request).await
 }
 
-async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
-    let request = RestoreSnapshotRequest {
-        request_id: client.request_id(),
-        snapshot,
-    };
-    client
-        .slow(COPY_ATTEMPT_MAX)
-        .call("restore snapshot", request)
-        .await
+/// Lists the snapshots that make up the lab's snapshot with this name.
+async fn parts(client: &Client, name: &str) -> Result<ListSnapshotsResponse> {
+    let mut response = client
+        .all("list snapshots", ListSnapshotsRequest::default())
+        .await?;
+    response
+        .snapshots
+        .retain(|snapshot| snapshot.lab_snapshot == name);
+    response.snapshots.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(response)
 }
 
-/// Reports the restored instance's state; with `wait`, after it is running again.
-async fn report_restore(
+async fn show_lab(app: &App, client: &Client, name: &str) -> Result<()> {
+    let response = parts(client, name).await?;
+    app.output.list(&response, &response.snapshots)
+}
+
+/// Restores the snapshot and reports each instance's state; with `wait`, after it is running again.
+async fn restore(
     app: &App,
     client: &Client,
-    instance: Instance,
+    request: RestoreSnapshotRequest,
     wait: Option<Duration>,
 ) -> Result<()> {
-    let starts = instance.desired_state() == DesiredState::Running;
-    let instance = match wait {
-        Some(limit) if starts => {
-            let running = wait::until(client, &instance, InstanceState::Running, |_| {});
-            wait::limited(limit, instance.name.clone(), running).await?
+    let first = client
+        .slow(COPY_ATTEMPT_MAX)
+        .call("restore snapshot", request.clone())
+        .await?;
+    let snapshot = get(client, &request.snapshot).await?;
+    let mut restored = Vec::new();
+    if snapshot.lab_snapshot == request.snapshot {
+        for part in parts(client, &request.snapshot).await?.snapshots {
+            let instance = GetInstanceRequest {
+                instance: part.instance_id,
+                ..Default::default()
+            };
+            restored.push((client.call("show instance", instance).await?, part.memory));
         }
-        _ => instance,
-    };
+    } else {
+        restored.push((first.clone(), snapshot.memory));
+    }
+    let mut text = String::new();
+    let mut latest = first;
+    for (mut instance, memory) in restored {
+        if let Some(limit) = wait.filter(|_| instance.desired_state() == DesiredState::Running) {
+            let running = wait::until(client, &instance, InstanceState::Running, |_| {});
+            instance = wait::limited(limit, instance.name.clone(), running).await?;
+        }
+        text += &describe_restored(&instance, memory.is_some() && !request.boot);
+        if instance.id == latest.id {
+            latest = instance;
+        }
+    }
+    app.output.message(&latest, |_| text)
+}
+
+fn describe_restored(instance: &Instance, with_memory: bool) -> String {
     let name = escape(&instance.name);
-    let text = match instance.state() {
-        InstanceState::Running => format!("{name} runs with the restored disk\n"),
-        _ if starts => format!("{name} starts with the restored disk\n"),
-        _ => format!("{name} uses the restored disk at its next start\n"),
+    let restored = if with_memory {
+        "the restored disk and memory"
+    } else {
+        "the restored disk"
     };
-    app.output.message(&instance, |_| text)
+    match (instance.state(), instance.desired_state()) {
+        (InstanceState::Running, _) => format!("{name} runs with {restored}\n"),
+        (_, DesiredState::Running) => format!("{name} starts with {restored}\n"),
+        _ => format!("{name} uses {restored} at its next start\n"),
+    }
 }
 
 async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {

@@ -16,6 +16,7 @@ use super::{launch, stream};
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::resolve;
 use crate::api::storage::image::create;
+use crate::api::storage::snapshot::capture;
 use crate::api::warning;
 use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
@@ -47,7 +48,7 @@ pub async fn clone(
     }
     // A dry run ends before the copy, so it has no result to review.
     warning::if_volumes_are_left_out(&state, source.id, "clone");
-    if source.routed_interface_name().is_some() {
+    if source.routed_interface_name().is_some() && !change.memory {
         warning::add(
             "the clone belongs to no lab, so its routed interface is eth0 and the others follow it",
         );
@@ -55,18 +56,32 @@ pub async fn clone(
 
     // Copy the disk, and register the copy as an image.
     let name = format!("clone-{:016x}", rand::random::<u64>());
+    let copy = if change.memory {
+        check_same_size(&source, &validated.size)?;
+        capture::warn_of_shared_secrets();
+        capture::of_one(
+            context,
+            &state,
+            (permit, change),
+            source.clone(),
+            capture::Purpose::Clones,
+        )
+        .await?
+    } else {
+        create::of_disk(
+            context,
+            &state,
+            (permit, change),
+            source.clone(),
+            change.incremental,
+        )
+        .await?
+    };
     let image = RegisterImage {
         name: field::host_name("name", &name)?,
         version: format!("of {}", source.name),
         clones_of: Some(source.id),
-        ..create::of_disk(
-            context,
-            &state,
-            (permit, change),
-            source,
-            change.incremental,
-        )
-        .await?
+        ..copy
     };
     drop(state);
     let id = image.id;
@@ -76,6 +91,7 @@ pub async fn clone(
     // Launch from that image, and delete the image if the launch fails.
     let request = v1::LaunchInstancesRequest {
         image: id.to_string(),
+        resume_memory: change.memory,
         ..request
     };
     let launch = |state: &State| launch::command(context, state, permit, &request);
@@ -87,6 +103,17 @@ pub async fn clone(
         }
     }
     launched
+}
+
+fn check_same_size(source: &Instance, size: &nube_state::InstanceType) -> Result<(), Status> {
+    if (size.vcpus, size.memory) == (source.vcpus, source.memory) {
+        return Ok(());
+    }
+    let rule = format!(
+        "a running copy has the {} vCPU and {} of memory of its source; leave the type out",
+        source.vcpus, source.memory
+    );
+    Err(status::invalid("instance_type", rule))
 }
 
 /// A launch request with the source's settings. A clone is never more exposed than its source.
@@ -170,7 +197,7 @@ fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
         next_type: _, protected: _, stop_timeout_s: _, expires_at: _, scaling_group: _, own_disk: _,
         ran_until_loss: _, desired: _, state: _, stage: _, reason: _, created_at: _, started_at: _,
         state_changed_at: _, generation: _, applied_generation: _, reboot_count: _, force: _,
-        runs: _, host_owes_cleanup: _, restored: _, queued_since: _, room: _, revision: _,
+        runs: _, host_owes_cleanup: _, restored: _, queued_since: _, room: _, revision: _, resumes_memory: _,
     } = source;
     v1::LaunchInstancesRequest {
         network: network.to_string(),

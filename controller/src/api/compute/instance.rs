@@ -69,7 +69,7 @@ fn launched(done: &Done, caller: &auth::Caller) -> Reply<v1::LaunchInstancesResp
 /// unused or belong to another instance.
 pub fn changed(done: &Done, caller: &auth::Caller) -> Reply<v1::Instance> {
     match &done.outcome {
-        Outcome::Instances(ids) if let [id] = ids.as_slice() => {
+        Outcome::Instances(ids) if let [id, ..] = ids.as_slice() => {
             show(&done.state, *id, caller.sees_hosts()).map(Response::new)
         }
         _ => Err(done.unexpected("changing an instance")),

@@ -3,6 +3,8 @@
 mod definition;
 pub(crate) mod up;
 
+pub(crate) use definition::lab_name;
+
 use nube_proto::v1;
 use nube_proto::v1::lab_service_server::LabService;
 use nube_state::billing::account;

@@ -10,6 +10,7 @@ use nube_state::compute::instance_type;
 use nube_state::compute::room;
 use nube_state::identity::child::limits;
 use nube_state::identity::{project, ssh_key};
+use nube_state::storage::snapshot::memory::Memory;
 use nube_state::{
     Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Refusal, State,
 };
@@ -64,6 +65,8 @@ pub struct ValidatedLaunch {
     options: LaunchOptions,
     port: port::Port,
     sees_hosts: bool,
+    /// The memory that the instances resume, which limits their hosts.
+    pub saved_memory: Option<Box<Memory>>,
 }
 
 /// Catches up where a stale view would silently change the launch: it may lack the project's only
@@ -178,7 +181,13 @@ pub fn check(
     let labels = field::labels("labels", &request.labels)?;
     let user_data_sealed = user_data(context, project, &request.user_data)?;
     warning::if_user_data_is_ignored(&request.user_data, image);
-    let mut size = size(state, project, image, &request.instance_type)?;
+    let saved_memory = kind::saved_memory(project, request, image)?;
+    let mut size = size(
+        state,
+        project,
+        image,
+        kind::type_name(request, saved_memory),
+    )?;
     let volumes = volumes::check(state, caller, request, &mut size)?;
     let devices = devices::check(state, request, image, volumes.root)?;
     let mut options = options(state, request, &size, image)?;
@@ -226,6 +235,7 @@ pub fn check(
         options,
         port,
         sees_hosts: caller.sees_hosts(),
+        saved_memory: saved_memory.cloned().map(Box::new),
     })
 }
 
@@ -268,6 +278,7 @@ fn options(
         publishes_with_login: request.publish_with_login,
         is_confined: request.without_way_out,
         awaits_lesson: false,
+        resumes_memory: request.resume_memory,
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
 }

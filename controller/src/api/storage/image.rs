@@ -184,6 +184,7 @@ fn validate_image(
         hints: hints(state, image),
         layer: None,
         boot: boot.unless_default(),
+        memory: None,
     })
 }
 

@@ -1,86 +1,105 @@
 //! The snapshot service. Creating a snapshot copies the instance's disk, as for an image, and
-//! commits one log entry. To restore, the host first fetches the blob, and then one log entry gives
-//! the instance a new placement.
+//! commits one log entry.
 
-use std::sync::Arc;
-use std::time::Duration;
+pub(in crate::api) mod capture;
+mod lab;
+pub(super) mod restore;
 
-use futures::{FutureExt, StreamExt};
-use nube_proto::agent::v1::{FilesTarget, open_stream};
+use nube_proto::host::is_older_qemu;
 use nube_proto::v1;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
+use nube_state::Node;
 use nube_state::command::RegisterImage;
+use nube_state::compute::lab::Lab;
+use nube_state::storage::snapshot::memory::Memory;
 use nube_state::storage::snapshot::{self, CreateSnapshot};
-use nube_state::{Command, DesiredState, Image, Instance, Kind, Refusal, Snapshot, State, label};
+use nube_state::{Command, Instance, Kind, Refusal, Snapshot, State, label};
 use nube_types::{ImageId, ProjectId, SnapshotId};
+use nube_types::{LabId, Name};
 use tonic::{Request, Response, Status};
 
 use super::image::create;
-use crate::agents::desired;
+
 use crate::api::compute::{instance, stream};
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
 use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::sessions::attach::{Attached, FromGuest};
+
 use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service {
     pub context: SharedContext,
 }
 
-/// Long enough for a host to fetch a large blob.
-const FETCH_MAX: Duration = Duration::from_secs(3600);
-
-fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a Snapshot, Status> {
-    resolve::owned(state, project, reference)
+/// Returns the lab that was made as the snapshot with this name.
+fn find_lab<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Lab> {
+    let named = nube_state::compute::lab::by_name(state, project, name);
+    named.filter(|lab| !snapshot::lab::parts(state, lab).is_empty())
 }
 
+/// Refuses the name of a snapshot, or of a lab's.
+fn check_name(state: &State, project: ProjectId, name: &Name) -> Result<(), Status> {
+    let is_taken = snapshot::of_project(state, project).any(|snapshot| snapshot.name == *name)
+        || find_lab(state, project, name.as_str()).is_some();
+    match is_taken {
+        true => Err(status::from_refusal(&Refusal::NameTaken {
+            kind: Kind::Snapshot,
+            name: name.clone(),
+        })),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether the host can resume the memory, as far as the controllers can know.
+pub(in crate::api) fn can_resume(host: &Node, memory: &Memory) -> bool {
+    memory.why_host_unfit(host).is_none()
+        && !is_older_qemu(&host.facts.hypervisor_version, &memory.hypervisor_version)
+}
+
+fn command(
+    name: &Name,
+    source: &Instance,
+    image: &RegisterImage,
+) -> Result<CreateSnapshot, Status> {
+    let id = ImageId(rand::random());
+    Ok(CreateSnapshot {
+        name: name.clone(),
+        instance: source.id,
+        image: RegisterImage {
+            id,
+            name: field::name("name", &format!("snapshot-{}", id.hex()))?,
+            version: format!("of {}", source.name),
+            ..image.clone()
+        },
+    })
+}
+
+/// Answers with the new snapshot, or with the first of a lab's. Warns of memory that no copy can resume.
 fn created_snapshot(done: &Done) -> Reply<v1::Snapshot> {
-    done.show(SnapshotId(done.digits()?), convert::snapshot)
-}
-
-/// The instance to restore, and the image that holds the snapshot's disk.
-fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instance, Image), Status> {
-    let snapshot = find(state, project, reference)?;
-    let image = state.images.get(&snapshot.image());
-    let image = image.ok_or_else(|| status::fault("restoring a snapshot", &"no file"))?;
-    let instance = state.instances.get(&snapshot.instance);
-    match instance.filter(|instance| instance.desired != DesiredState::Deleted) {
-        Some(instance) => Ok((instance.clone(), image.clone())),
-        None => {
-            let name = &snapshot.name;
-            let image = image.name();
-            let text = format!(
-                "the instance of snapshot `{name}` was deleted; launch a new one from image `{image}`"
-            );
-            Err(status::precondition("INSTANCE_DELETED", text))
+    let digits = done.digits()?;
+    let snapshots = match done.state.labs.get(&LabId(digits)) {
+        Some(lab) => snapshot::lab::parts(&done.state, lab),
+        None => Vec::from_iter(done.state.snapshots.get(&SnapshotId(digits))),
+    };
+    for snapshot in &snapshots {
+        let memory = done
+            .state
+            .images
+            .get(&snapshot.image())
+            .and_then(|image| image.spec.memory.as_deref());
+        if let Some(memory) = memory.filter(|memory| !memory.copy_problem.is_empty()) {
+            warning::add(format!(
+                "`{}` can be restored, but no copy can start from its memory, because {}",
+                snapshot.name, memory.copy_problem
+            ));
         }
     }
-}
-
-/// Has the host fetch the image's blobs, so that any failure happens while the instance still has
-/// its disk.
-async fn fetch(context: SharedContext, instance: Instance, image: Image) -> Result<(), Status> {
-    let (image, base_format) = desired::image(&image);
-    let kind = open_stream::Kind::Files(FilesTarget {
-        image: Some(Box::new(image)),
-        base_format,
-    });
-    // Keep `down` until the end: the host aborts the fetch when it closes.
-    let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
-    let answer = tokio::time::timeout(FETCH_MAX, up.next()).await;
-    drop(down);
-    match answer.ok().flatten().transpose()? {
-        Some(FromGuest::Done) => Ok(()),
-        Some(FromGuest::Failed(reason)) => {
-            let name = &instance.name;
-            let text = format!("the host of `{name}` cannot get the snapshot: {reason}");
-            Err(status::precondition("FILES_NOT_FETCHED", text))
-        }
-        _ => Err(create::lost()),
-    }
+    let first = snapshots
+        .first()
+        .map_or(SnapshotId(digits), |snapshot| snapshot.id);
+    done.show(first, convert::snapshot)
 }
 
 #[tonic::async_trait]
@@ -96,45 +115,42 @@ impl SnapshotService for Service {
         if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return created_snapshot(&done);
         }
+        if !change.lab.is_empty() {
+            return created_snapshot(&lab::create(&self.context, &permit, &change).await?);
+        }
         let instance = stream::find(&self.context, permit.project, &change.instance).await?;
         let state = self.context.views.now();
-        if snapshot::of_project(&state, permit.project).any(|snapshot| snapshot.name == name) {
-            let kind = Kind::Snapshot;
-            return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
-        }
-        let instance_id = instance.id;
-        let version = format!("of {}", instance.name);
-        // A dry run ends before the copy, so it has no result to review.
-        warning::if_volumes_are_left_out(&state, instance.id, "snapshot");
-        let image = create::of_disk(
-            &self.context,
-            &state,
-            (&permit, &change),
-            instance,
-            change.incremental,
-        )
-        .await?;
-        drop(state);
-        let create = |_: &State| {
-            let id = ImageId(rand::random());
-            Ok(Command::CreateSnapshot(CreateSnapshot {
-                name: name.clone(),
-                instance: instance_id,
-                image: RegisterImage {
-                    id,
-                    name: field::name("name", &format!("snapshot-{}", id.hex()))?,
-                    version: version.clone(),
-                    ..image.clone()
-                },
-            }))
+        check_name(&state, permit.project, &name)?;
+        let image = if change.memory {
+            capture::of_one(
+                &self.context,
+                &state,
+                (&permit, &change),
+                instance.clone(),
+                capture::Purpose::Snapshot,
+            )
+            .await?
+        } else {
+            // A dry run ends before the copy, so it has no result to review.
+            warning::if_volumes_are_left_out(&state, instance.id, "snapshot");
+            create::of_disk(
+                &self.context,
+                &state,
+                (&permit, &change),
+                instance.clone(),
+                change.incremental,
+            )
+            .await?
         };
+        drop(state);
+        let create = |_: &State| command(&name, &instance, &image).map(Command::CreateSnapshot);
         created_snapshot(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<v1::Snapshot> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let snapshot = find(&state, caller.project, &message.snapshot)?;
+        let snapshot = restore::find_all(&state, caller.project, &message.snapshot)?[0];
         Ok(Response::new(convert::snapshot(&state, snapshot)))
     }
 
@@ -161,26 +177,7 @@ impl SnapshotService for Service {
         if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return instance::changed(&done, &permit);
         }
-        let project = permit.project;
-        let (instance, image) = {
-            let state = self.context.read().await?;
-            target(&state, project, &change.snapshot)?
-        };
-        let restore = |state: &State| {
-            let id = find(state, project, &change.snapshot)?.id;
-            Ok(Command::RestoreSnapshot(project, id))
-        };
-        // A dry run ends here, because `mutate` returns its result as an error.
-        if change.is_dry_run() {
-            mutate(&self.context, &change, &permit, restore).await?;
-        }
-        // The fetch may take long, so the permission is checked throughout.
-        let fetching = fetch(Arc::clone(&self.context), instance, image).into_stream();
-        stream::guarded(Arc::clone(&self.context), permit.caller(), fetching.boxed())
-            .next()
-            .await
-            .ok_or_else(create::lost)??;
-        let done = mutate(&self.context, &change, &permit, restore).await?;
+        let done = restore::restore(&self.context, &permit, &change).await?;
         instance::changed(&done, &permit)
     }
 
@@ -190,7 +187,10 @@ impl SnapshotService for Service {
     ) -> Reply<v1::DeleteSnapshotResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
-            let id = find(state, permit.project, &change.snapshot)?.id;
+            if let Some(lab) = find_lab(state, permit.project, &change.snapshot) {
+                return Ok(Command::DeleteLabSnapshot(permit.project, lab.id));
+            }
+            let id = resolve::owned::<Snapshot>(state, permit.project, &change.snapshot)?.id;
             Ok(Command::DeleteSnapshot(permit.project, id))
         };
         mutate(&self.context, &change, &permit, delete).await?;

@@ -14,8 +14,9 @@ use nube_proto::v1::instance_service_server::InstanceService;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
 use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::task_service_server::TaskService;
-use nube_state::Snapshot;
+
 use nube_state::cluster::operation::task::TaskKind;
+use nube_state::compute::lab::{self, Lab};
 use nube_types::RequestId;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
@@ -26,6 +27,7 @@ use crate::api::compute::{instance, stream};
 use crate::api::mutate::{self, Applied};
 use crate::api::{resolve, warning};
 use crate::context::SharedContext;
+use crate::wire::convert;
 use crate::wire::{Reply, status};
 
 pub struct Service {
@@ -154,12 +156,20 @@ impl TaskService for Service {
         }
         let (kind, instance) = match &work {
             Work::Clone(message) => (TaskKind::Clone, message.instance.clone()),
+            Work::Snapshot(message) if !message.lab.is_empty() => {
+                let state = self.context.views.now();
+                let lab: &Lab = resolve::owned(&state, permit.project, &message.lab)?;
+                let first = lab::members(&state, lab.id)
+                    .first()
+                    .map(|(_, member)| member.id);
+                (TaskKind::Snapshot, convert::id_or_empty(first))
+            }
             Work::Snapshot(message) => (TaskKind::Snapshot, message.instance.clone()),
             Work::Image(message) => (TaskKind::Snapshot, message.instance.clone()),
             Work::Restore(message) => {
                 let state = self.context.views.now();
-                let snapshot: &Snapshot =
-                    resolve::owned(&state, permit.project, &message.snapshot)?;
+                let snapshot =
+                    snapshot::restore::find_all(&state, permit.project, &message.snapshot)?[0];
                 (TaskKind::Restore, snapshot.instance.to_string())
             }
         };

@@ -97,6 +97,7 @@ impl TestCluster {
             layer: None,
             disk_use: DiskUse::Unknown,
             boot: None,
+            memory: None,
         }));
         cluster.done(Command::RegisterNode(facts(LOST, "a")));
         cluster.done(Command::RegisterNode(facts(OTHER, "b")));

@@ -184,6 +184,8 @@ pub(crate) fn adopt_instance(
         instance.user = image.spec.user.clone();
         instance.pinned = instance::pinned::size(state, image.id);
         instance.epoch = command.epoch;
+        // The adopted disk may have run, and may be of another image.
+        instance.resumes_memory = false;
         instance.disk = instance.disk.max(command.disk);
         instance.generation += 1;
         if has_moved {

@@ -145,10 +145,13 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         options.publishes_with_login
             || options.is_confined
             || options.awaits_lesson
+            || options.resumes_memory
             || launch.segments.is_some()
     };
     match command {
         Command::PublishName(name) => name.options.is_some(),
+        Command::RegisterImage(image) => image.memory.is_some(),
+        Command::CreateSnapshot(snapshot) => snapshot.image.memory.is_some(),
         Command::ImportSshKey(key) => key.added_by.is_some(),
         Command::Invite(invite) => invite.role == AccessRole::Assistant,
         Command::LaunchInstances(launch) => has_new_options(launch),

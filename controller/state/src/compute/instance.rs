@@ -237,6 +237,9 @@ pub struct Instance {
     /// It is `None` for an instance that keeps its room.
     #[n(57)]
     pub room: Option<Box<crate::compute::room::Room>>,
+    /// Its disk has not run yet, and goes with the [memory](crate::storage::snapshot::memory) of its image.
+    #[cbor(n(58), skip_if = "std::ops::Not::not")]
+    pub resumes_memory: bool,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);

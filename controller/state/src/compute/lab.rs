@@ -59,11 +59,15 @@ fn references(lab: &Lab) -> Vec<Reference> {
         .own_definition
         .iter()
         .flat_map(|definition| &definition.servers);
+    let snapshots = servers.clone().filter(|server| server.is_snapshot);
+    let snapshots =
+        snapshots.map(|server| OnDelete::Blocks.reference_to(Kind::Snapshot, server.image.0));
     let images = std::collections::BTreeSet::from_iter(servers.map(|server| server.image));
     let images = images
         .into_iter()
         .map(|id| OnDelete::Guards.reference_to(Kind::Image, id.0));
     images
+        .chain(snapshots)
         .chain([OnDelete::Blocks.reference_to(Kind::Network, lab.network.0)])
         .collect()
 }
@@ -98,6 +102,9 @@ pub struct Server {
     /// A hash of all that a reset gives the server.
     #[n(7)]
     pub digest: u64,
+    /// The image is that of a snapshot, whose memory the server resumes if it has any.
+    #[cbor(n(8), skip_if = "std::ops::Not::not")]
+    pub is_snapshot: bool,
 }
 
 /// A further interface in a definition.

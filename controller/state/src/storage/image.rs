@@ -163,6 +163,9 @@ pub struct Image {
     /// The owner's children may launch from it.
     #[cbor(n(8), skip_if = "std::ops::Not::not")]
     pub for_children: bool,
+    /// It holds part of a lab's snapshot. That pays for its files, so the students who use it do not.
+    #[cbor(n(9), skip_if = "std::ops::Not::not")]
+    pub for_lab: bool,
 }
 
 impl Record for Image {
@@ -196,7 +199,8 @@ impl Image {
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let boot = self.spec.kernel.iter().chain(self.spec.initrd.iter());
         let disks = std::iter::once(&self.spec.disk).chain(&self.spec.layer);
-        disks.chain(boot)
+        let memory = self.spec.memory.iter().map(|memory| &memory.file);
+        disks.chain(boot).chain(memory)
     }
 
     pub fn is_for_containers(&self) -> bool {
@@ -322,6 +326,7 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
         shares: Vec::new(),
         edition,
         deleted: false,
+        for_lab: false,
     };
     if image.is_billed() {
         let size = image.stored().0;

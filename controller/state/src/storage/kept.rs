@@ -59,7 +59,9 @@ impl Index {
     fn index_image(&mut self, image: &Image, is_present: bool) {
         let owned = (!image.deleted).then_some((image.spec.project, image.id));
         mark(&mut self.images, owned, is_present);
-        let paid = image.own_blobs().filter(|_| image.is_billed());
+        let paid = image
+            .own_blobs()
+            .filter(|_| image.is_billed() || image.for_lab);
         let paid = paid.map(|file| (file.sha256, Holder::Payer(image.id)));
         let held = image
             .blobs()
@@ -237,5 +239,19 @@ pub(crate) fn settle(state: &mut State) {
             0 => usage::close(state, subject, state.time, EndReason::DeleteRequested),
             size => usage::begin_metering(state, subject, project, nube_billing::IMAGE, size),
         }
+    }
+}
+
+/// Sets [`Image::for_lab`], which changes who pays for the image's files.
+pub(crate) fn set_for_lab(state: &mut State, id: ImageId, for_lab: bool) {
+    let changed = state
+        .images
+        .get(&id)
+        .filter(|image| image.for_lab != for_lab);
+    if let Some(mut image) = changed.cloned() {
+        index_image(state, &image, false);
+        image.for_lab = for_lab;
+        index_image(state, &image, true);
+        state.images.put(image);
     }
 }

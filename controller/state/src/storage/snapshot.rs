@@ -1,8 +1,13 @@
-//! Disk snapshots: point-in-time copies that an instance can be restored to.
+//! Snapshots: point-in-time copies of a disk, and perhaps of a VM's memory, that an instance can be
+//! restored to.
 //!
 //! The data is an image whose id has the same digits as the snapshot's. It counts towards the
 //! project's images. It is removed with the snapshot or, later, with the last instance based on it,
-//! so only a scaling group's template prevents a delete.
+//! so only a scaling group's template or a lab prevents a delete.
+
+pub mod lab;
+pub mod memory;
+pub mod resume;
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
@@ -38,6 +43,9 @@ pub struct Snapshot {
     /// Log index of the last change.
     #[n(5)]
     pub revision: u64,
+    /// The lab that was made with it, if it is part of a [lab's snapshot](lab). That may be gone.
+    #[n(6)]
+    pub lab: Option<nube_types::LabId>,
 }
 
 owned_resource!(Snapshot, SnapshotId, refers: references);
@@ -100,6 +108,7 @@ pub(crate) fn create(state: &mut State, command: &CreateSnapshot) -> Result<Outc
         instance: command.instance,
         created_at: state.time,
         revision: state.index,
+        lab: None,
     });
     Ok(Outcome::Made(id.0))
 }
@@ -133,6 +142,11 @@ pub(crate) fn delete(
         state,
         Deleted::new(Kind::Snapshot, id.0, project, &snapshot.name),
     )?;
+    if let Some(image) = state.images.get(&image).filter(|image| image.for_lab) {
+        crate::identity::child::template::check_unused(state, image)?;
+    }
+
+    crate::storage::kept::set_for_lab(state, image, false);
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::billing::ledger::keep_description(state, id);
     state.snapshots.remove(&id);

@@ -43,7 +43,8 @@ pub enum Ability {
     CarriesSegments,
     /// Its sleeping VMs release their room, and move with their saved memory.
     ReleasesRoom,
-
+    /// It saves a VM's memory with a snapshot, and resumes such memory.
+    ResumesMemory,
     RunsVms,
     RunsContainers,
     /// It keeps local volumes, moves instances and uses image layers.
@@ -99,6 +100,7 @@ impl Ability {
             Self::ReadsBackups => Report::Number(5),
             Self::CarriesSegments => Report::Number(6),
             Self::ReleasesRoom => Report::Number(7),
+            Self::ResumesMemory => Report::Number(8),
             Self::RunsVms => Report::AnyOf(&[word::QEMU, word::SIMULATED]),
             Self::RunsContainers => Report::AnyOf(&[word::CONTAINER]),
             Self::KeepsVolumes => Report::AnyOf(&[word::LOCAL_VOLUMES]),
@@ -137,7 +139,7 @@ impl Ability {
 pub struct Abilities(#[n(0)] u64);
 
 impl Abilities {
-    const KNOWN: std::ops::RangeInclusive<i32> = 1..=7;
+    const KNOWN: std::ops::RangeInclusive<i32> = 1..=8;
 
     /// Ignores the numbers of later releases.
     pub fn from_numbers(numbers: impl IntoIterator<Item = i32>) -> Self {

@@ -14,6 +14,7 @@ pub mod image_doctor;
 pub mod installer;
 pub mod instant;
 pub mod machine_escape;
+pub mod memory_snapshot;
 pub mod metadata;
 pub mod moves;
 pub mod resize;

@@ -34,7 +34,7 @@ type Action = fn(&mut World) -> Result<Played>;
 type Once = (&'static str, fn(&mut World) -> Result<()>);
 
 /// The actions of a history, each with its weight in the random choice.
-const ACTIONS: [(u32, Action); 41] = [
+const ACTIONS: [(u32, Action); 42] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -56,6 +56,7 @@ const ACTIONS: [(u32, Action); 41] = [
     (2, disks::change_volume),
     (9, disks::snapshot),
     (4, disks::clone),
+    (3, disks::resume_memory),
     (4, disks::back_up),
     (4, disks::restore_backup),
     (5, restores::in_place),
@@ -355,9 +356,10 @@ fn released_memory_matches_the_model() -> Result<()> {
 #[ignore = "suite compute"]
 fn the_saved_memory_of_a_vm_matches_the_model() -> Result<()> {
     let history = |world: &mut World| {
-        let actions: [Action; 7] = [
+        let actions: [Action; 8] = [
             room::launch_vm,
             guests::write,
+            disks::resume_memory,
             guests::sleep,
             hosts::relocate,
             guests::sleep,

@@ -1,4 +1,4 @@
-//! A VM under KVM sleeps, and wakes on a request from the namespace of [`crate::outside`].
+//! A VM under KVM continues from saved memory: as a copy, and on a request from [`crate::outside`].
 
 use anyhow::{Result, ensure};
 
@@ -32,4 +32,19 @@ pub fn vm_wakes_on_a_request(host: &Host) -> Result<()> {
         "it counts {after} after {before}"
     );
     Ok(())
+}
+
+/// The copy's login needs its own address and host key, and its `/tmp` is the source's memory.
+pub fn running_copy_has_its_own_identity(host: &Host) -> Result<()> {
+    let seen = host.run(&format!(
+        "cloudctl ssh {VM} -- 'echo in-memory >/tmp/mark'
+        cloudctl clone {VM} running-copy --memory >&2
+        cloudctl ssh running-copy -- 'hostname; cat /tmp/mark'"
+    ))?;
+    ensure!(
+        seen.trim() == "running-copy\nin-memory",
+        "the copy prints {seen}"
+    );
+    cluster::expect_kvm_guest(host, "running-copy")?;
+    host.run("cloudctl delete running-copy --wait").map(drop)
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicBool;
 
 use super::*;
+use crate::guest::seed::{ENTROPY, SeedFiles};
 
 fn snapshot(memory_mib: u64) -> BootSnapshot {
     let memory = File::from(memory_file(MEMORY_NAME, memory_mib << 20).expect("memory"));

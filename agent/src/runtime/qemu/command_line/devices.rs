@@ -275,3 +275,8 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
         line.device(device);
     }
 }
+
+/// Returns the PCI slot of each network card: the port's, and then those of the further interfaces.
+pub fn card_slots(spec: &GuestSpec) -> impl Iterator<Item = u8> {
+    std::iter::once(network_slot(spec)).chain(FURTHER_CARD_SLOTS)
+}

@@ -69,6 +69,7 @@ fn spec() -> GuestSpec {
         windows: None,
         wiring: crate::guest::Wiring::default(),
         pci_devices: Vec::new(),
+        saved_memory: None,
     }
 }
 

@@ -109,6 +109,24 @@ async fn read_all(from: pipe::Receiver) -> io::Result<Vec<u8>> {
 }
 
 impl GuestAgent {
+    /// Runs a shell script as root, and returns its output. The error has its last complaint.
+    pub async fn run_script(self: &Arc<Self>, script: &str) -> anyhow::Result<String> {
+        let environment = ENVIRONMENT.map(str::to_owned);
+        let ended = self
+            .run(&["sh".to_owned()], &environment, script.as_bytes())
+            .await?;
+        let errors = String::from_utf8_lossy(&ended.errors);
+        anyhow::ensure!(
+            ended.code == 0,
+            "{}",
+            errors
+                .lines()
+                .last()
+                .unwrap_or("a script failed without a message")
+        );
+        Ok(String::from_utf8_lossy(&ended.output).into_owned())
+    }
+
     /// Runs a program until it exits. It is killed if the caller is cancelled.
     pub async fn run(
         self: &Arc<Self>,

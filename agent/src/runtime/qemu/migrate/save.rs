@@ -32,7 +32,7 @@ use crate::sandbox::watch::{Context, Live};
 use crate::volume::{Disk, User, VolumeSpec, read_json};
 
 /// A save or a load fails after this long without progress.
-const STALL_MAX: Duration = Duration::from_secs(60);
+pub(super) const STALL_MAX: Duration = Duration::from_secs(60);
 /// How far decryption may run ahead of QEMU, so that neither waits for each chunk.
 const AHEAD_BYTES: usize = 2 << 20;
 /// The pause that QEMU aims for, which is its default. The VM is already paused when it is saved.
@@ -139,7 +139,7 @@ impl Saved {
 }
 
 /// Gives QEMU a socket for the memory, and returns the blocking other end.
-async fn channel(control: &Qmp) -> Result<UnixStream> {
+pub(super) async fn channel(control: &Qmp) -> Result<UnixStream> {
     let socket = socket_for(control, MEMORY).await?.into_std()?;
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(STALL_MAX))?;
@@ -162,12 +162,20 @@ pub async fn cancel(live: &Live) -> Result<()> {
 
 /// Loads the saved memory and leaves the VM paused. After an error, the process must be killed.
 pub async fn load(spawned: &Spawned, directory: &Directory, key: [u8; 32]) -> Result<()> {
-    let (control, _) = &spawned.connection;
     let file = File::open(memory_file(directory))?;
+    feed(spawned, sealed::Reader::new(&key, file)?).await
+}
+
+/// Does the same as [`load`] with any migration stream.
+pub(super) async fn feed(
+    spawned: &Spawned,
+    stream: impl io::BufRead + Send + 'static,
+) -> Result<()> {
+    let (control, _) = &spawned.connection;
     set_capabilities(control, &[("events", true)]).await?;
     let socket = channel(control).await?;
     rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, AHEAD_BYTES)?;
-    let feeding = host::blocking(move || match sealed::open(&key, file, socket) {
+    let feeding = host::blocking(move || match sealed::copy(stream, socket) {
         // QEMU need not read the end, and reports its own failure.
         Err(error)
             if matches!(
@@ -369,6 +377,7 @@ impl Qemu {
             was_resumed: saved.machine.was_resumed,
             unplugged: &saved.unplugged,
             cpu: cpu.as_deref(),
+            memory: None,
         };
         let taps = taps.iter().map(tap::pass_on).collect::<io::Result<_>>()?;
         Ok(self.spawn_on(taps, machine, mode, context, lock).await?)
@@ -426,7 +435,7 @@ impl Qemu {
     }
 }
 
-async fn completed(control: &Qmp) -> Result<()> {
+pub(super) async fn completed(control: &Qmp) -> Result<()> {
     loop {
         let state = control.ask("query-migrate").await?;
         match state["status"].as_str() {

@@ -38,10 +38,10 @@ pub(super) const UNDO_MAX: Duration = Duration::from_secs(60);
 
 /// The pause that QEMU aims for. Before 9.0, an emulated guest loses writes to its memory from the
 /// second pass on, so it gets at most one pass before the pause.
-fn downtime_ms(offer: &Offer) -> u64 {
-    if offer.machine.has_kvm || !is_older_qemu(&offer.qemu, "QEMU 9.0") {
+pub(super) fn downtime_ms(machine: &Machine, qemu: &str) -> u64 {
+    if machine.has_kvm || !is_older_qemu(qemu, "QEMU 9.0") {
         300
-    } else if is_older_qemu(&offer.qemu, "QEMU 8.0") {
+    } else if is_older_qemu(qemu, "QEMU 8.0") {
         0
     } else {
         // With 0, these versions never finish. This is their maximum, which pauses at once.
@@ -97,6 +97,7 @@ impl Qemu {
         progress: &Progress,
         history: &History,
     ) -> Result<(), DriverError> {
+        let _transfer = live.transfers.read().await;
         let mut offer = self.offer((record, disks), live, id).await?;
         offer.lineages = lineages;
         self.allow_reading(&record.spec, live).map_err(fault)?;
@@ -110,7 +111,7 @@ impl Qemu {
             mirrors: Mirrors::new(&control),
             progress,
             memory_bytes: record.spec.memory_mib << 20,
-            downtime_ms: downtime_ms(&offer),
+            downtime_ms: downtime_ms(&offer.machine, &offer.qemu),
             relays: Vec::new(),
         };
         let sent = tokio::select! {
@@ -171,6 +172,7 @@ impl Qemu {
         if machine.moving.replace(id) == Some(id) {
             return Err(fault("the old host's agent was restarted"));
         }
+        machine.is_being_saved = false;
         machine.write(&directory).map_err(fault)?;
         let root_disk = record
             .spec
@@ -230,6 +232,24 @@ impl Qemu {
     }
 }
 
+/// Starts to send the memory to the socket [`MEMORY`]. QEMU waits when it has paused the VM.
+pub(super) async fn begin_migration(control: &Qmp, downtime_ms: u64) -> Result<(), qmp::Error> {
+    let capabilities = [
+        ("events", true),
+        ("auto-converge", true),
+        ("pause-before-switchover", true),
+        // It is on in a VM that resumed from a boot snapshot.
+        ("x-ignore-shared", false),
+    ];
+    set_capabilities(control, &capabilities).await?;
+    let parameters = json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": downtime_ms });
+    control
+        .execute("migrate-set-parameters", parameters, None)
+        .await?;
+    let target = json!({ "uri": format!("fd:{MEMORY}") });
+    control.execute("migrate", target, None).await.map(drop)
+}
+
 /// Cancels the migration and its mirrors, removes what they have added, and resumes the VM.
 pub(super) async fn undo(control: &Qmp) -> Result<(), qmp::Error> {
     control.ask("migrate_cancel").await?;
@@ -280,24 +300,7 @@ impl Sender<'_> {
         self.mirrors.start(&nodes).await?;
         self.await_mirrors().await?;
         nube_failpoint::reach("move-mirrored");
-        let capabilities = [
-            ("events", true),
-            ("auto-converge", true),
-            ("pause-before-switchover", true),
-            // It is on in a VM that resumed from a boot snapshot.
-            ("x-ignore-shared", false),
-        ];
-        set_capabilities(control, &capabilities).await?;
-        control
-            .execute(
-                "migrate-set-parameters",
-                json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": self.downtime_ms }),
-                None,
-            )
-            .await?;
-        control
-            .execute("migrate", json!({ "uri": format!("fd:{MEMORY}") }), None)
-            .await?;
+        begin_migration(control, self.downtime_ms).await?;
         self.await_migration("pre-switchover").await?;
         nube_failpoint::reach("move-paused");
         self.mirrors.finish().await?;

@@ -127,6 +127,10 @@ pub struct Launch {
     /// Stop waiting after this long, 1 to 86400. The instance is kept.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
+
+    /// Continue the programs that were saved with the image, which is that of a snapshot with memory.
+    #[arg(long, conflicts_with = "cold")]
+    pub resume: bool,
 }
 
 fn parse_volume(text: &str) -> Result<VolumeAttachment, &'static str> {
@@ -261,6 +265,11 @@ pub struct Clone {
     /// type.
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     pub instance_type: Option<String>,
+
+    /// Continue the source's programs in each clone, instead of booting it. Running programs keep
+    /// the IDs, random state and secrets that they have read.
+    #[arg(long)]
+    pub memory: bool,
 
     /// Return when SSH responds, when the instance is running, or immediately.
     #[arg(long, value_enum, default_value_t)]

@@ -7,12 +7,14 @@ use nube_client::error::Result;
 use nube_present::lab::picture::{self, Links};
 use nube_present::text::capitalized;
 use nube_present::view::View;
+use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::{
-    ControlLabRequest, DeleteLabRequest, GetLabRequest, Instance, InstanceKind, Interface, Lab,
-    LabAction, LabServer, ListLabsRequest,
+    ControlLabRequest, CreateSnapshotRequest, DeleteLabRequest, GetLabRequest, Instance,
+    InstanceKind, Interface, Lab, LabAction, LabServer, ListLabsRequest,
 };
 
 use crate::action::Done;
+use crate::pages::cluster::operation;
 use crate::pages::network::segment as cable;
 use crate::route::Route;
 use crate::sitemap::Menu;
@@ -37,6 +39,7 @@ pub fn routes() -> Vec<Route> {
         control("/labs/{id}/stop", LabAction::Stop),
         control("/labs/{id}/reset", LabAction::Reset),
         Route::action("/labs/{id}/delete", delete_form, delete),
+        Route::action("/labs/{id}/snapshot", snapshot_form, snapshot),
     ];
     routes.extend(up::routes());
     routes.extend(settings::routes());
@@ -109,6 +112,7 @@ async fn show(visit: Visit) -> Result<Page> {
         button("Sleep", "sleep"),
         button("Stop", "stop"),
         button("Reset", "reset"),
+        button("Take a snapshot", "snapshot"),
     ];
     if !lab.of_class {
         page.buttons.extend([
@@ -181,7 +185,7 @@ async fn control_form(visit: Visit, action: LabAction) -> Result<Form> {
         LabAction::Reset => (
             "reset",
             "lab reset",
-            "Each server gets a new disk and the cables of the lab's file, and missing servers are launched.",
+            "Each server gets the disk and the cables of the lab's file or snapshot, and missing servers are launched.",
         ),
         LabAction::Wake | LabAction::Unspecified => {
             ("start", "lab wake", "Its servers are woken or started.")
@@ -210,6 +214,27 @@ async fn control(visit: Visit, action: LabAction) -> Result<Done> {
     };
     let lab = visit.client.call("change lab", request).await?;
     Ok(Done::go(path(&lab), "The servers follow shortly."))
+}
+
+async fn snapshot_form(visit: Visit) -> Result<Form> {
+    let lab = get(&visit).await?;
+    let command = Command::new("snapshot create").option("--lab", &lab.name);
+    let memory = Field::checkbox("memory", "With the memory of its VMs").help("Their programs and connections then continue in each copy, with the secrets that they hold.").flag("--memory");
+    Ok(Form::new(format!("Take a snapshot of {}", lab.name), "Take snapshot", command)
+.summary("Saves all servers. The snapshot appears as a lab that a class can start from. Its storage is billed.")
+.parent(&lab.name, path(&lab)).field(Field::new_name("exercise-2")).field(memory))
+}
+
+async fn snapshot(visit: Visit) -> Result<Done> {
+    let request = CreateSnapshotRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        lab: visit.parameter("id"),
+        memory: visit.is_checked("memory"),
+        incremental: true,
+        ..Default::default()
+    };
+    operation::copy(&visit, Work::Snapshot(request)).await
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {

@@ -15,7 +15,7 @@ use crate::pages::label;
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::values::segment;
-use crate::view::{Button, Card, Command, Form, Page, Table};
+use crate::view::{Button, Card, Command, Control, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
@@ -67,58 +67,92 @@ pub fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
     ]
 }
 
-async fn form(
-    visit: &Visit,
-    label: &str,
-    subcommand: &'static str,
-    warning: fn(&Snapshot) -> String,
-) -> Result<Form> {
+async fn get(visit: &Visit) -> Result<Snapshot> {
     let request = GetSnapshotRequest {
         snapshot: visit.parameter("id"),
     };
-    let snapshot = visit.client.call("show snapshot", request).await?;
-    let command = Command::new(subcommand).argument(&snapshot.name);
-    Ok(Form::new(
-        format!("{label} snapshot {}", snapshot.name),
+    visit.client.call("show snapshot", request).await
+}
+
+fn form(name: &str, label: &str, subcommand: &'static str, warning: &str) -> Form {
+    Form::new(
+        format!("{label} snapshot {name}"),
         label,
-        command,
+        Command::new(subcommand).argument(name),
     )
     .parent("Snapshots", "/snapshots")
-    .warning(warning(&snapshot))
-    .danger())
+    .warning(warning)
+    .danger()
+}
+
+/// Returns the name of the lab's snapshot for one of its parts, which are restored and deleted together.
+fn whole_name(snapshot: &Snapshot) -> &str {
+    match snapshot.lab_snapshot.as_str() {
+        "" => &snapshot.name,
+        name => name,
+    }
+}
+
+fn lab_field(snapshot: &Snapshot) -> Field {
+    Field::new(Control::Hidden, "lab_snapshot", "").initially(&snapshot.lab_snapshot)
+}
+
+/// Returns what the form names. It is not looked up, so that a deletion can be submitted again.
+fn reference(visit: &Visit) -> String {
+    match visit.get("lab_snapshot") {
+        name if name.is_empty() => visit.parameter("id"),
+        name => name,
+    }
 }
 
 async fn restore_form(visit: Visit) -> Result<Form> {
-    let warning = |snapshot: &Snapshot| {
-        format!(
-            "Everything written to the disk of `{}` since {} is lost. If it runs, it is \
-             powered off and boots again.",
-            snapshot.instance_name,
-            time(snapshot.created_at_ms)
-        )
+    let snapshot = get(&visit).await?;
+    let disks = match snapshot.lab_snapshot.as_str() {
+        "" => format!("the disk of `{}`", snapshot.instance_name),
+        _ => "the disks of the lab's servers".to_owned(),
     };
-    form(&visit, "Restore", "snapshot restore", warning).await
+    let then = match snapshot.memory {
+        Some(_) => "continues with the saved programs",
+        None => "boots again",
+    };
+    let warning = format!(
+        "Everything written to {disks} since {} is lost. A running server is powered off and {then}.",
+        time(snapshot.created_at_ms)
+    );
+    let form = form(
+        whole_name(&snapshot),
+        "Restore",
+        "snapshot restore",
+        &warning,
+    )
+    .field(lab_field(&snapshot));
+    let boot = Field::checkbox("boot", "Boot the disk, without the saved memory").flag("--boot");
+    Ok(match snapshot.memory {
+        Some(_) => form.field(boot),
+        None => form,
+    })
 }
 
 async fn restore(visit: Visit) -> Result<Done> {
     let request = RestoreSnapshotRequest {
         request_id: visit.request_id(),
-        snapshot: visit.parameter("id"),
+        snapshot: reference(&visit),
+        boot: visit.is_checked("boot"),
     };
     operation::copy(&visit, Work::Restore(request)).await
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let warning = |_: &Snapshot| {
-        "The snapshot is lost. A server that was restored from it keeps its disk.".to_owned()
-    };
-    form(&visit, "Delete", "snapshot delete", warning).await
+    let snapshot = get(&visit).await?;
+    let warning = "The snapshot is lost. A server that was restored from it keeps its disk.";
+    let form = form(whole_name(&snapshot), "Delete", "snapshot delete", warning);
+    Ok(form.field(lab_field(&snapshot)))
 }
 
 async fn delete(visit: Visit) -> Result<Done> {
     let request = DeleteSnapshotRequest {
         request_id: visit.request_id(),
-        snapshot: visit.parameter("id"),
+        snapshot: reference(&visit),
     };
     visit.client.call("delete snapshot", request).await?;
     Ok(Done::go("/snapshots", "Deleted the snapshot."))

@@ -92,7 +92,7 @@ fn at(place: &Place) -> impl Fn(Status) -> Status {
     }
 }
 
-fn lab_name(text: &str) -> Result<Name, String> {
+pub fn lab_name(text: &str) -> Result<Name, String> {
     let name = Name::new(text).map_err(|error| error.to_string())?;
     match text.len() <= LAB_NAME_BYTES_MAX {
         true => Ok(name),
@@ -261,5 +261,6 @@ fn server(
         naming: machine.naming,
         user_data_sealed: context.secret.seal(project, &user_data).into(),
         digest: u64::from_be_bytes(digest),
+        is_snapshot: false,
     })
 }

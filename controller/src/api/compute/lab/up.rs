@@ -125,6 +125,7 @@ fn schedule(
 ) -> Result<LaunchInstances, Status> {
     let image = resolve::image(staged, caller.project, &request.image)?;
     let mut validated = launch::check(context, staged, caller, request, image)?;
+    validated.saved_memory = image.spec.memory.clone().filter(|_| server.is_snapshot);
     // Frames between servers of one host need no tunnel.
     let near = lab::members(staged, lab)
         .first()

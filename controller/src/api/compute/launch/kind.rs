@@ -2,6 +2,7 @@
 
 use nube_proto::v1;
 use nube_state::storage::image;
+use nube_state::storage::snapshot::memory::{self, Memory};
 use nube_state::{Image, State, Volume};
 use nube_types::{ImageId, ProjectId};
 use tonic::Status;
@@ -73,6 +74,38 @@ fn boot_volume_image<'a>(
         );
         status::precondition("CONFLICT", text)
     })
+}
+
+/// Returns the memory that the launch resumes, if it asks for that.
+pub(super) fn saved_memory<'a>(
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+    image: &'a Image,
+) -> Result<Option<&'a Memory>, Status> {
+    if !request.resume_memory {
+        return Ok(None);
+    }
+    let memory =
+        memory::for_launch(image, project).map_err(|refusal| status::from_refusal(&refusal))?;
+    if !request.user_data.is_empty() {
+        return Err(status::invalid(
+            "user_data",
+            "a guest that resumes does not run it; leave it out",
+        ));
+    }
+    crate::api::storage::snapshot::capture::warn_of_shared_secrets();
+    Ok(Some(memory))
+}
+
+/// Returns the name of the launch's type, which is empty for the image's default.
+pub(super) fn type_name<'a>(
+    request: &'a v1::LaunchInstancesRequest,
+    memory: Option<&'a Memory>,
+) -> &'a str {
+    match memory {
+        Some(memory) if request.instance_type.is_empty() => &memory.instance_type,
+        _ => &request.instance_type,
+    }
 }
 
 /// The name that `apply` resolves again: the caller's, or a fully qualified one if the caller's

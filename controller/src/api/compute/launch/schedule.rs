@@ -13,6 +13,7 @@ use nube_types::{Mib, NodeId};
 use tonic::Status;
 
 use super::{ValidatedLaunch, devices};
+use crate::api::storage::snapshot::can_resume;
 use crate::context::Context;
 use crate::placement;
 use crate::placement::fleet::{Hosts, Kept};
@@ -171,6 +172,10 @@ fn place_once(
         !is_skipped
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
+            && validated
+                .saved_memory
+                .as_deref()
+                .is_none_or(|memory| can_resume(node, memory))
             && has_rest(state, node, validated, request)
             && (!needs_long_lease || node.can(Ability::Restores))
     };
@@ -180,6 +185,7 @@ fn place_once(
         || validated.size.devices.is_some()
         || request.memory == Mib(0)
         || validated.node.is_some()
+        || validated.saved_memory.is_some()
         || !validated.volumes.is_empty();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
@@ -219,6 +225,11 @@ fn no_capacity_error(
     }
     if !validated.volumes.is_empty() {
         text += " with these volumes";
+    }
+    if hosts == 0 && validated.saved_memory.is_some() {
+        return status::no_capacity(format!(
+            "{text} with this memory, which needs the accelerator that saved it, and a QEMU that is no older"
+        ));
     }
     if hosts == 0 && validated.running_size.is_some() {
         let devices = validated.size.devices.as_deref();

@@ -28,7 +28,9 @@ use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::storage::upload;
 use crate::api::warning;
 use crate::auth::{Caller, Permit};
+use crate::context::Context;
 use crate::context::SharedContext;
+use crate::sessions::attach::Up;
 use crate::sessions::attach::{Attached, FromGuest};
 use crate::wire::{field, status};
 
@@ -76,74 +78,120 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     instance: Instance,
     incremental: bool,
 ) -> Result<RegisterImage, Status> {
-    let source = check(state, &instance)?;
+    let source = Source::check(state, instance, incremental)?;
     change.end_dry_run()?;
     let caller = permit.caller();
-    // A VM's root volume has all of the image's data, so it has no layer to copy.
-    let is_flat = !source.is_for_containers() && volume::root_of(state, instance.id).is_some();
-    let is_layer = incremental
-        && !is_flat
-        && source.spec.disk_format != DiskFormat::Cd
-        && version::current(state) >= 1
-        && state
-            .hosts()
-            .all(|node| node.can(Ability::KeepsVolumes) || node.facts.drivers.is_empty());
-    let project = instance.project;
-    let boot = hardware::boot_of(state, &instance);
-    // Counts against the caller's limit on concurrent uploads.
+    let _share = take_upload_share(context, &caller)?;
+    source.keep_files(context, &caller).await?;
+    let copying = copy_disk(
+        Arc::clone(context),
+        caller.clone(),
+        source.instance.clone(),
+        source.is_layer,
+    );
+    let (disk, copied) = while_permitted(context, caller, copying).await?;
+    Ok(source.image(state, disk, &copied))
+}
+
+/// Counts a copy against the caller's limit on concurrent uploads while the result lives.
+pub(in crate::api) fn take_upload_share(
+    context: &Context,
+    caller: &Caller,
+) -> Result<impl Sized + use<>, Status> {
     let share = context.blobs.uploads.take(caller.actor.clone());
-    let _share = share.ok_or_else(|| status::too_many("uploads"))?;
-    // Keep the image's files: the owner may delete the instance and its image during the copy.
-    let base = is_layer.then_some(&source.spec.disk);
-    for file in source
-        .spec
-        .kernel
-        .iter()
-        .chain(&source.spec.initrd)
-        .chain(base)
-    {
-        upload::note(context, &caller, file, false).await?;
+    share.ok_or_else(|| status::too_many("uploads"))
+}
+
+/// Awaits work that may take long, and drops it if the caller loses its permission meanwhile.
+pub(in crate::api) async fn while_permitted<T: Send + 'static>(
+    context: &SharedContext,
+    caller: Caller,
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    let mut guarded = stream::guarded(Arc::clone(context), caller, work.into_stream().boxed());
+    guarded.next().await.ok_or_else(lost)?
+}
+
+/// An instance whose disk can be copied.
+#[derive(Clone)]
+pub(in crate::api) struct Source {
+    pub instance: Instance,
+    image: Image,
+    /// The copy holds only what differs from the disk of `image`.
+    pub is_layer: bool,
+}
+
+impl Source {
+    pub fn check(state: &State, instance: Instance, incremental: bool) -> Result<Self, Status> {
+        let image = check(state, &instance)?;
+        // A VM's root volume has all of the image's data, so it has no layer to copy.
+        let is_flat = !image.is_for_containers() && volume::root_of(state, instance.id).is_some();
+        let is_layer = incremental
+            && !is_flat
+            && image.spec.disk_format != DiskFormat::Cd
+            && version::current(state) >= 1
+            && state
+                .hosts()
+                .all(|node| node.can(Ability::KeepsVolumes) || node.facts.drivers.is_empty());
+        Ok(Self {
+            instance,
+            image,
+            is_layer,
+        })
     }
-    let copying = copy_disk(Arc::clone(context), caller.clone(), instance, is_layer).into_stream();
-    // The copy may take long, so the permission is checked throughout.
-    let (disk, copied) = stream::guarded(Arc::clone(context), caller, copying.boxed())
-        .next()
-        .await
-        .ok_or_else(lost)??;
-    let mut boot = boot.updated(facts::uefi_variables(state, &copied.uefi_variables), &[]);
-    let is_uefi = boot.devices.is_uefi(source.spec.firmware == Firmware::Uefi);
-    if !is_uefi {
-        boot.uefi_variables.clear();
+
+    /// Returns the files that the copy takes over from the instance's image.
+    pub fn inherited_files(&self) -> impl Iterator<Item = &Blob> {
+        let spec = &self.image.spec;
+        let base = self.is_layer.then_some(&spec.disk);
+        spec.kernel.iter().chain(&spec.initrd).chain(base)
     }
-    // A layer keeps the source image's disk as its base. A full copy replaces that disk.
-    let (disk, disk_format, layer) = match (is_layer, source.is_for_containers()) {
-        (true, _) => (
-            source.spec.disk.clone(),
-            source.spec.disk_format,
-            Some(disk),
-        ),
-        // The archive has the same format as the container's original image.
-        (false, true) => (disk, source.spec.disk_format, None),
-        (false, false) => (disk, DiskFormat::Qcow2, None),
-    };
-    Ok(RegisterImage {
-        id: ImageId(rand::random()),
-        project,
-        disk,
-        disk_format,
-        layer,
-        virtual_size_bytes: copied.virtual_size_bytes,
-        clones_of: None,
-        disk_use: facts::disk_use(copied.disk_use()),
-        boot: boot.unless_default(),
-        firmware: if is_uefi {
-            Firmware::Uefi
-        } else {
-            Firmware::Bios
-        },
-        cmdline: machine::cmdline_of_copies(&source.spec.cmdline),
-        ..source.spec
-    })
+
+    /// Keeps the image's files, because the owner may delete the instance and its image during the copy.
+    pub async fn keep_files(&self, context: &Context, caller: &Caller) -> Result<(), Status> {
+        for file in self.inherited_files() {
+            upload::note(context, caller, file, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Describes a copy of the disk as an image with the boot settings of the instance's image.
+    pub fn image(&self, state: &State, disk: Blob, copied: &DiskCopied) -> RegisterImage {
+        let source = self.image.spec.clone();
+        let boot = hardware::boot_of(state, &self.instance);
+        let mut boot = boot.updated(facts::uefi_variables(state, &copied.uefi_variables), &[]);
+        let is_uefi = boot.devices.is_uefi(source.firmware == Firmware::Uefi);
+        if !is_uefi {
+            boot.uefi_variables.clear();
+        }
+        // A layer keeps the source image's disk as its base. A full copy replaces that disk.
+        let (disk, disk_format, layer) = match (self.is_layer, self.image.is_for_containers()) {
+            (true, _) => (source.disk.clone(), source.disk_format, Some(disk)),
+            // The archive has the same format as the container's original image.
+            (false, true) => (disk, source.disk_format, None),
+            (false, false) => (disk, DiskFormat::Qcow2, None),
+        };
+        RegisterImage {
+            id: ImageId(rand::random()),
+            project: self.instance.project,
+            disk,
+            disk_format,
+            layer,
+            virtual_size_bytes: copied.virtual_size_bytes,
+            clones_of: None,
+            disk_use: facts::disk_use(copied.disk_use()),
+            boot: boot.unless_default(),
+            firmware: if is_uefi {
+                Firmware::Uefi
+            } else {
+                Firmware::Bios
+            },
+            cmdline: machine::cmdline_of_copies(&source.cmdline),
+            // The memory of the instance's image goes only with that image's disk.
+            memory: None,
+            ..source
+        }
+    }
 }
 
 /// Fails before the copy if the operation cannot succeed.
@@ -175,7 +223,7 @@ pub(in crate::api) fn lost() -> Status {
 }
 
 /// Has the host copy the disk, and stores the copy. Also returns the host's report on the copy.
-async fn copy_disk(
+pub(in crate::api) async fn copy_disk(
     context: SharedContext,
     caller: Caller,
     instance: Instance,
@@ -187,13 +235,34 @@ async fn copy_disk(
     });
     // Keep `down` until the end: the host aborts the copy when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
-    let copied = match up.next().await.transpose()? {
-        Some(FromGuest::Copied(copied)) => copied,
-        Some(FromGuest::Failed(reason)) => {
+    let received = receive(&context, &caller, &instance, &mut up).await?;
+    drop(down);
+    Ok(received)
+}
+
+/// Returns the next message of a host that copies the instance, or the reason why it does not.
+pub(in crate::api) async fn next_message(
+    instance: &Instance,
+    up: &mut Up,
+) -> Result<FromGuest, Status> {
+    match up.next().await.ok_or_else(lost)?? {
+        FromGuest::Failed(reason) => {
             let text = format!("the disk of `{}` was not copied: {reason}", instance.name);
-            return Err(status::precondition("DISK_NOT_COPIED", text));
+            Err(status::precondition("DISK_NOT_COPIED", text))
         }
-        _ => return Err(lost()),
+        message => Ok(message),
+    }
+}
+
+/// Stores the next file that a host sends, and returns it with the host's report on it.
+pub(in crate::api) async fn receive(
+    context: &Context,
+    caller: &Caller,
+    instance: &Instance,
+    up: &mut Up,
+) -> Result<(Blob, DiskCopied), Status> {
+    let FromGuest::Copied(copied) = next_message(instance, up).await? else {
+        return Err(lost());
     };
     let blob = Blob {
         sha256: field::sha256("sha256", &copied.sha256)?,
@@ -203,12 +272,21 @@ async fn copy_disk(
         let text = format!("an image file has at most {IMAGE_FILE_BYTES_MAX} bytes");
         return Err(status::precondition("DISK_NOT_COPIED", text));
     }
-    // Like an upload, the blob counts against the project's quota before its data arrives.
-    let data = up.map(|part| match part? {
-        FromGuest::Data(data) => Ok(data),
-        _ => Err(lost()),
+
+    // Another file may follow, so the data ends by its size.
+    let data = futures::stream::try_unfold((up, blob.size_bytes), async |(up, left_bytes)| {
+        if left_bytes == 0 {
+            return Ok(None);
+        }
+        match up.next().await.ok_or_else(lost)?? {
+            FromGuest::Data(data) => {
+                let left_bytes = left_bytes.saturating_sub(data.len() as u64);
+                Ok(Some((data, (up, left_bytes))))
+            }
+            _ => Err(lost()),
+        }
     });
-    upload::take(&context, &caller, &blob, data).await?;
-    drop(down);
+    // Like an upload, the blob counts against the project's quota before its data arrives.
+    upload::take(context, caller, &blob, data).await?;
     Ok((blob, copied))
 }

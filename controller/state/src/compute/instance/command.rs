@@ -105,6 +105,9 @@ pub struct LaunchOptions {
     /// Outside the hours of its class it stays stopped, also if those are not binding.
     #[cbor(n(12), skip_if = "std::ops::Not::not")]
     pub awaits_lesson: bool,
+    /// The instances resume the memory of their image.
+    #[cbor(n(13), skip_if = "std::ops::Not::not")]
+    pub resumes_memory: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -30,6 +30,7 @@ use crate::state::State;
 use crate::storage::image::{self, Image};
 use crate::storage::kept;
 use crate::storage::restore::recovery::Failover;
+use crate::storage::snapshot::memory;
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
     launch_into(state, command, None, false)
@@ -49,7 +50,11 @@ pub(crate) fn launch_into(
         || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
     let is_public = requested.unwrap_or_else(is_public_by_subnet);
     let published_port = command.options.and_then(|options| options.published_port);
+    let resumes_memory = command
+        .options
+        .is_some_and(|options| options.resumes_memory);
     if !is_public
+        && !resumes_memory
         && command.expose.is_none()
         && published_port.is_none()
         && command.new_volumes.is_none()
@@ -74,6 +79,10 @@ pub(crate) fn launch_into(
             if let Some(segments) = &command.segments {
                 let is_confined = command.options.unwrap_or_default().is_confined;
                 crate::network::segment::wiring::at_launch(state, new.id, segments, is_confined)?;
+            }
+            if resumes_memory {
+                memory::for_launch(resource::get(state, &command.image)?, command.project)?;
+                memory::require(state, new.id, "launch it without its memory")?;
             }
         }
         Ok(outcome)
@@ -450,5 +459,6 @@ fn new_record(
         wiring: None,
         room: None,
         queued_since: None,
+        resumes_memory: false,
     }
 }

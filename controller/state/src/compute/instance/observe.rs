@@ -131,6 +131,7 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     }
     // An agent of 0.4.0 reports a rebuild during a reboot as running, before it has made the disk.
     let has_run = observed.state == InstanceState::Running && observed.applied_generation > 0;
+    instance.resumes_memory &= !has_run;
     let has_run_from_own_disk = has_run && volume::root_of(state, instance.id).is_none();
     if has_run_from_own_disk && version::current(state) >= version::V4 {
         instance.own_disk.get_or_insert(OwnDisk::Made);

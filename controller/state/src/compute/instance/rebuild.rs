@@ -192,6 +192,7 @@ pub(crate) fn start_placement(state: &State, instance: &mut Instance) -> Result<
     }
     instance.count_new_disk();
     instance.own_disk = None;
+    instance.resumes_memory = false;
     instance.epoch = PlacementEpoch(epoch);
     instance.generation += 1;
     // The host has applied nothing of this placement yet.

@@ -15,6 +15,7 @@ use crate::identity::project::Quota;
 use crate::identity::{child, project};
 use crate::network::segment::wiring::{self, Interface, Wiring};
 use crate::network::{network, segment};
+use crate::storage::snapshot::memory;
 use crate::{Instance, Kind, Outcome, Refusal, State, resource};
 use nube_types::TimestampMs;
 
@@ -240,7 +241,7 @@ pub(crate) fn retype(state: &mut State, id: InstanceId) -> Result<(), Refusal> {
 }
 
 /// Returns a member's present cables, as a server of a definition without its files.
-pub(crate) fn as_wired(state: &State, instance: &Instance) -> Option<Server> {
+pub fn as_wired(state: &State, instance: &Instance) -> Option<Server> {
     let wiring = instance.wiring.as_ref()?;
     let member = wiring.member.as_ref()?;
     let prefix = format!("{}.", state.labs.get(&member.lab)?.name);
@@ -260,6 +261,7 @@ pub(crate) fn as_wired(state: &State, instance: &Instance) -> Option<Server> {
         naming: wiring.naming,
         user_data_sealed: Vec::new().into(),
         digest: member.digest,
+        is_snapshot: false,
     })
 }
 
@@ -301,7 +303,17 @@ fn wire(state: &mut State, lab: &Lab, server: &Name, id: InstanceId) -> Result<(
         crate::compute::instance::store(state, instance);
     }
     let granted = Quota::of_instance(&server.size(state)?);
-    connect(state, lab, server, granted, id)
+    let image = server.image;
+    // The definition may have changed since the proposer chose the member's image.
+    let resumes = server.is_snapshot && resource::get::<Instance>(state, &id)?.image == image;
+    connect(state, lab, server, granted, id)?;
+    if resumes {
+        if let Some(saved) = &resource::get::<crate::Image>(state, &image)?.spec.memory {
+            saved.check_copyable()?;
+        }
+        memory::arm(state, id)?;
+    }
+    Ok(())
 }
 
 /// Gives the instance the server's interfaces, all plugged in, and makes their missing segments.

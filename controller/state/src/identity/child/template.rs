@@ -9,6 +9,7 @@ use crate::cluster::event::Note;
 use crate::cluster::version;
 use crate::compute::instance_type;
 use crate::compute::lab::{self, Lab};
+use crate::storage::snapshot::memory::Memory;
 use crate::table::Record;
 use crate::{Image, InstanceType, Kind, Outcome, Refusal, State, resource};
 
@@ -45,6 +46,13 @@ pub(crate) fn is_of(state: &State, project: ProjectId, image: &Image) -> bool {
 
 /// Refuses an image that the parent may not pass on.
 pub fn check(parent: ProjectId, image: &Image) -> Result<(), Refusal> {
+    if image.for_lab && image.spec.project == parent {
+        return image
+            .spec
+            .memory
+            .as_deref()
+            .map_or(Ok(()), Memory::check_copyable);
+    }
     let rule = if image.spec.clones_of.is_some() {
         "it belongs to a snapshot or to clones; make a template from the server instead"
     } else if !image.public && image.spec.project != parent {

@@ -119,6 +119,14 @@ pub(super) fn deletes(state: &State, project: ProjectId) -> Vec<Command> {
     for volume in volume::of_project(state, project) {
         commands.push(Command::DeleteVolume(project, volume.id));
     }
+    for lab in lab::of_project(state, project) {
+        let delete = ChangeLab {
+            project,
+            id: lab.id,
+            change: LabEdit::Delete,
+        };
+        commands.push(Command::ChangeLab(Box::new(delete)));
+    }
     for snapshot in snapshot::of_project(state, project) {
         commands.push(Command::DeleteSnapshot(project, snapshot.id));
     }
@@ -160,14 +168,6 @@ fn firewall_deletes(state: &State, project: ProjectId) -> Vec<Command> {
 
 fn network_deletes(state: &State, project: ProjectId) -> Vec<Command> {
     let mut commands = Vec::new();
-    for lab in lab::of_project(state, project) {
-        let delete = ChangeLab {
-            project,
-            id: lab.id,
-            change: LabEdit::Delete,
-        };
-        commands.push(Command::ChangeLab(Box::new(delete)));
-    }
     for segment in segment::of_project(state, project) {
         commands.push(Command::ChangeSegment(
             project,

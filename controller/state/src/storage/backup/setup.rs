@@ -116,7 +116,7 @@ impl Setup {
             ssh_host_public_key: _, created_at: _, state_changed_at: _, generation: _,
             applied_generation: _, reboot_count: _, force: _, runs: _, host_owes_cleanup: _,
             revision: _, next_type: _, key_changes: _, disk_generation: _, mtu: _, public_ipv6: _,
-            started_at: _, restored: _, queued_since: _, room: _,
+            started_at: _, restored: _, queued_since: _, room: _, resumes_memory: _,
         } = instance;
         Self {
             instance_type: instance_type.clone(),

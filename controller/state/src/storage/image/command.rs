@@ -69,6 +69,9 @@ pub struct RegisterImage {
     /// `None` for the defaults.
     #[n(21)]
     pub boot: Option<crate::compute::hardware::Boot>,
+    /// The memory of the VM, from the same instant as `layer`.
+    #[n(22)]
+    pub memory: Option<Box<crate::storage::snapshot::memory::Memory>>,
 }
 
 pub(crate) fn note_register(_: &State, command: &RegisterImage) -> Note {

@@ -144,7 +144,7 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
         job.to = Some(command.to);
         job.backup = plan.root_backup().map(|backup| backup.id);
         if plan.is_recovery {
-            recover(state, &plan, instance, command)?;
+            recover(state, &plan, instance, command.explanation.as_ref())?;
         } else if plan.fills_missing {
             fill_missing(state, &plan, instance)?;
         } else {
@@ -245,12 +245,66 @@ fn report_lost_volume(state: &mut State, volume: &Volume, instance: &Instance) {
     }
 }
 
+/// Moves an instance without volumes from its lost host to `to`, with a new disk from a snapshot's image.
+pub(crate) fn recover_from_image(
+    state: &mut State,
+    lost: &Instance,
+    image: ImageId,
+    to: NodeId,
+) -> Result<(), Refusal> {
+    let before = state.clone();
+    let refuse = |why: &str| Err(Refusal::conflict(crate::Kind::Instance, &lost.name, why));
+    let mut plan = super::plan::for_instance(&before, lost, None, true)?;
+    plan.root.fill = Fill::Image;
+    plan.check_strays(&before)?;
+    if !plan.is_recovery {
+        return refuse("has its host back; try again");
+    } else if plan.disks().any(|disk| disk.volume.is_some()) {
+        return refuse(
+            "was lost with its host, and has volumes; bring it back with `cloudctl restore` first",
+        );
+    } else if super::of_instance(&before, lost.id).is_some() {
+        return refuse("is being restored from a backup; try again afterwards");
+    }
+
+    let image: &Image = resource::get(&before, &image)?;
+    let mut instance = Instance {
+        image: image.id,
+        restored: None,
+        ..lost.clone()
+    };
+    instance.user.clone_from(&image.spec.user);
+    instance.disk = instance.disk.max(image.disk_min());
+    let wanted = Hardware {
+        devices: image.devices(),
+        ..instance.hardware()
+    };
+    instance.set_hardware(wanted);
+    let restored = Plan {
+        instance: &instance,
+        ..plan.clone()
+    };
+    let host: &Node = resource::get(&before, &to)?;
+    let (vcpus, memory, disk) = restored.size(&before);
+    let misfit = match restored.suits(&before, host) {
+        true => host.misfit(&before.node_use(to), vcpus, memory, disk),
+        false => Some("it cannot run this instance".to_owned()),
+    };
+    if let Some(why) = misfit {
+        return Err(Refusal::StalePlacement { node: to, why });
+    }
+    instance.node = to;
+    instance.keep_after_shutdown(state.time);
+    loss::pin_last_backup(state, Origin::Instance(lost.id));
+    recover(state, &plan, instance, None)
+}
+
 /// Moves the instance from its lost host. No quota applies, because the project had all of this.
 fn recover(
     state: &mut State,
     plan: &Plan<'_>,
     mut instance: Instance,
-    command: &BeginRestore,
+    explanation: Option<&placement::Explanation>,
 ) -> Result<(), Refusal> {
     let before = plan.instance;
     // The removal of a host has recorded its disks already.
@@ -276,7 +330,7 @@ fn recover(
     }
     let lost_host = resource::name_of::<Node>(state, &before.node).to_owned();
     event::note_replaced(state, &instance, &lost_host);
-    if let Some(explanation) = &command.explanation {
+    if let Some(explanation) = explanation {
         placement::keep(state, instance.id, explanation);
     }
     instance::store(state, instance.clone());
@@ -295,7 +349,7 @@ fn recover(
     for disk in plan.disks() {
         recover_disk(state, disk, &instance)?;
     }
-    node::review(state, command.to);
+    node::review(state, instance.node);
     Ok(())
 }
 

@@ -341,6 +341,10 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
     if let Some(why) = volume::why_no_space(state, new.node, space_needed) {
         return Err(stale(why));
     }
+    if launch.options.unwrap_or_default().resumes_memory {
+        let rule = "a VM with volumes cannot resume saved memory; leave out one or the other";
+        return Err(Refusal::invalid("resume_memory", rule));
+    }
     // The launch is the last check, and the first change.
     let outcome = instance::launch::launch_into(state, launch, None, command.root.is_some())?;
     for mut volume in volumes {

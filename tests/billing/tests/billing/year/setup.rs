@@ -90,6 +90,7 @@ pub fn image(project: ProjectId, id: ImageId) -> Result<RegisterImage> {
         hints: None,
         layer: None,
         boot: None,
+        memory: None,
     })
 }
 

@@ -2,7 +2,7 @@
 //! get a lease. Each has drivers only for the hardware that it came from.
 
 mod buses;
-mod catalog;
+pub mod catalog;
 mod explained;
 mod settings;
 mod uefi;

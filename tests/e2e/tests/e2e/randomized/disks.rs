@@ -165,6 +165,54 @@ pub fn clone(world: &mut World) -> Result<Played> {
     })
 }
 
+/// Restores a running VM's memory over a newer disk, and then makes a running copy of it.
+pub fn resume_memory(world: &mut World) -> Result<Played> {
+    let guest = or_skip!(world.guest(|guest| is_own(guest)
+        && is_copyable(guest)
+        && guest.disk.is_vm
+        && guest.is_running));
+    or_skip!((world.model.snapshots.len() < EACH_MAX).then_some(()));
+    let name = world.fresh("snapshot-");
+    let create = format!("snapshot create {name} --from {} --memory", guest.name);
+    if let Some((volume, _)) = attached(world, &guest).first() {
+        return world.refused(&create, volume).map(Some);
+    }
+    world.ok(&format!("exec {} -- touch /tmp/{name}", guest.name))?;
+    world.ok(&create)?;
+    world.bill(&format!("snapshot show {name}"))?;
+    world
+        .model
+        .snapshots
+        .insert(name.clone(), (guest.id.clone(), guest.disk.clone()));
+    guests::write_to(world, &guest)?;
+    world.ok(&format!(
+        "snapshot restore {name} --wait --wait-timeout 150"
+    ))?;
+    world
+        .model
+        .guest(&guest.id)
+        .replace_disk(guest.disk.clone());
+    world.ok(&format!("exec {} -- test -e /tmp/{name}", guest.name))?;
+    // The model restores other snapshots onto any type, which memory does not allow.
+    world.ok(&format!("snapshot delete {name}"))?;
+    world.model.snapshots.remove(&name);
+    world.changed(&guest.id)?;
+
+    or_skip!(world.has_room(true).then_some(()));
+    let copy = world.fresh("guest-");
+    world.ok(&format!(
+        "clone {} {copy} --memory --wait running",
+        guest.name
+    ))?;
+    world.ok(&format!("exec {copy} -- test -e /tmp/{name}"))?;
+    let source = world.model.guest(&guest.id).clone();
+    world.arrived(Guest {
+        name: copy,
+        template: None,
+        ..source
+    })
+}
+
 /// A backup of a template's guest would keep that image in use.
 pub fn can_be_backed_up(guest: &Guest) -> bool {
     guest.template.is_none() && !guest.awaits_disk

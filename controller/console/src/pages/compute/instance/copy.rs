@@ -4,7 +4,7 @@ use nube_client::error::{Error, Exit, Result};
 use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::{
     CancelOperationRequest, CloneInstanceRequest, CreateImageRequest, CreateSnapshotRequest,
-    GetOperationRequest, Instance, MoveInstanceRequest, Operation, OperationKind,
+    GetOperationRequest, Instance, InstanceState, MoveInstanceRequest, Operation, OperationKind,
 };
 
 use super::{command, form, get, titled_form};
@@ -18,15 +18,27 @@ use crate::visit::{Role, Visit};
 const BACKGROUND_NOTE: &str =
     "A running server keeps running. The disk is copied in the background.";
 
+/// Adds the choice to copy the memory too, if the instance has any to save.
+fn offer_memory(form: Form, instance: &Instance, help: &str) -> Form {
+    let field = Field::checkbox("memory", "With its memory").help(help);
+    match !super::is_container(instance) && instance.state() == InstanceState::Running {
+        true => form.field(field.flag("--memory")),
+        false => form,
+    }
+}
+
 pub async fn clone_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let size = launch::size::field_for_instance(&visit, &instance).await?;
-    Ok(form(&instance, "Clone", command("clone", &instance))
+    let form = form(&instance, "Clone", command("clone", &instance))
         .summary("A clone has a copy of the disk, and its own name, addresses and host key.")
         .note(Part::note(Tone::Neutral, BACKGROUND_NOTE))
         .field(Field::new_name("web-copy").initially(format!("{}-copy", instance.name)))
         .field(size.initially(&instance.instance_type))
-        .field(launch::count_field()))
+        .field(launch::count_field());
+    let help = "Each clone continues the running programs, which keep the secrets and the random \
+                state that they have read.";
+    Ok(offer_memory(form, &instance, help))
 }
 
 pub async fn clone(visit: Visit) -> Result<Done> {
@@ -37,6 +49,7 @@ pub async fn clone(visit: Visit) -> Result<Done> {
         count: launch::count(&visit)?,
         instance_type: visit.get("instance_type"),
         incremental: true,
+        memory: visit.is_checked("memory"),
         ..Default::default()
     };
     operation::copy(&visit, Work::Clone(request)).await
@@ -45,12 +58,12 @@ pub async fn clone(visit: Visit) -> Result<Done> {
 pub async fn snapshot_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let command = Command::new("snapshot create").option("--from", &instance.name);
-    Ok(
-        titled_form(&instance, "Take a snapshot of", "Take snapshot", command)
-            .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
-            .note(Part::note(Tone::Neutral, BACKGROUND_NOTE))
-            .field(Field::new_name("before-upgrade")),
-    )
+    let form = titled_form(&instance, "Take a snapshot of", "Take snapshot", command)
+        .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
+        .note(Part::note(Tone::Neutral, BACKGROUND_NOTE))
+        .field(Field::new_name("before-upgrade"));
+    let help = "A restore then continues its programs. The memory is billed like the disk.";
+    Ok(offer_memory(form, &instance, help))
 }
 
 pub async fn snapshot(visit: Visit) -> Result<Done> {
@@ -59,6 +72,7 @@ pub async fn snapshot(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         instance: visit.parameter("id"),
         incremental: true,
+        memory: visit.is_checked("memory"),
         ..Default::default()
     };
     operation::copy(&visit, Work::Snapshot(request)).await

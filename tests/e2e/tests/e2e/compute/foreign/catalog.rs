@@ -8,7 +8,7 @@ use nube_harness::foreign::{catalog, debian_mirror, mirror_with_vendor_traits};
 use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl, hide_own_cluster, run};
 
-fn pull(cloud: &Cloud, port: u16) -> anyhow::Result<()> {
+pub fn pull(cloud: &Cloud, port: u16) -> anyhow::Result<()> {
     let file = cloud.scratch().join("catalog.toml");
     fs::write(&file, catalog(port))?;
     let mut pull = cloud.command(&["image", "pull", "debian-12", "--catalog"])?;

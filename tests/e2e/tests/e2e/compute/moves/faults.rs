@@ -214,13 +214,19 @@ fn a_resumed_vm_keeps_its_raised_memory_limit_after_an_aborted_move() -> Result<
     cloud.ssh("writer", &["echo kept >/run/in-memory"])?;
     let read = || cloud.ssh("writer", &["cat /run/in-memory"]);
     let before = memory_limit_mib(&id)?;
+    // A write to a hole of the shared file allocates a page there too, so a move is not needed for it.
+    let booted = memory_limit_mib(&text(&cloud.json(&["show", "first"])?, "id")?)?;
+    assert!(
+        before > booted,
+        "{before} MiB, and {booted} MiB after a boot"
+    );
 
     let operation = move_with_crash(&cloud, "move-paused", false)?;
     assert_eq!(operation["state"], FAILED, "{operation:#}");
     // A login needs the new agent, which has then applied its limits.
     assert_eq!(cloud.until("the VM answers", read)?, "kept");
     let after = cloud.until("the target has cleaned up", || memory_limit_mib(&id))?;
-    assert!(after > before, "{after} MiB, and {before} MiB before");
+    assert_eq!(after, before);
 
     cloud.ctl(&["move", "writer"])?;
     assert_eq!(read()?, "kept");
