@@ -124,6 +124,7 @@ pub fn image(id: ImageId, text: &str) -> RegisterImage {
         layer: None,
         disk_use: nube_state::DiskUse::Unknown,
         boot: None,
+        memory: None,
     }
 }
 

@@ -149,6 +149,7 @@ fn server(random: &mut StdRng, text: &str, image: ImageId, instance_type: &str) 
         },
         user_data_sealed: Vec::new().into(),
         digest: random.random(),
+        is_snapshot: false,
     }
 }
 

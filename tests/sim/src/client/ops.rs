@@ -299,6 +299,7 @@ fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
             }),
         disk_use: DiskUse::Unknown,
         boot: None,
+        memory: None,
     })
 }
 

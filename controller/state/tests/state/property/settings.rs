@@ -170,6 +170,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             restore_delay_s: None,
             start_priority: protected.then_some(1),
             awaits_lesson: public_address == Some(false) && protected,
+            resumes_memory: false,
         },
     );
     prop::option::weighted(0.2, options)

@@ -10,13 +10,14 @@ use nube_e2e::keys::Key;
 use nube_e2e::lab::Server;
 use nube_e2e::{class, ctl, refuses, running_lab};
 use nube_harness::storage::{host_of, other_host, text};
-use nube_harness::{Cloud, Cloudctl, Size, eventually, guest_of};
+use nube_harness::{Cloud, Cloudctl, Size, guest_of};
 
 /// An editor with unsaved text, and a program that keeps its files in memory and on disk equal.
 const PROGRAMS: &str = r#"
 mkfifo /tmp/keys
 setsid vi /root/essay <>/tmp/keys >/dev/null 2>&1 &
-printf iunsaved >/tmp/keys
+# It drops the keys that arrive while it starts.
+sleep 2; printf iunsaved >/tmp/keys
 setsid sh -c 'n=0; while n=$((n + 1)); do echo $n >>/tmp/count; echo $n >>/root/count; sync; sleep 0.1; done' </dev/null >/dev/null 2>&1 &
 "#;
 /// It drops the page cache, so that the disk itself must have every number once.
@@ -77,10 +78,7 @@ fn programs_continue(cloud: &Cloud, name: &str) -> Result<()> {
 fn programs_continue_after_a_restore_also_when_the_host_is_gone() -> Result<()> {
     let cloud = &start(2)?;
     let leaver = Key::registered(cloud, "leaver")?;
-    ctl(
-        cloud,
-        &format!("ssh-key attach {} source --wait", leaver.name),
-    )?;
+    ctl(cloud, &format!("ssh-key attach {} source", leaver.name))?;
     leaver.logs_in("source")?;
     server(cloud, "source").run("echo a-secret-in-memory >/tmp/secret")?;
     let snapshot = cloud.json(&[
@@ -111,8 +109,8 @@ fn programs_continue_after_a_restore_also_when_the_host_is_gone() -> Result<()> 
     let guest = guest_of(&text(&snapshot, "instance_id")?)?;
     cloud.process(&lost)?.kill()?;
     guest.kill()?;
-    eventually("the host is given up", nube_harness::PATIENCE * 3, || {
-        ctl(cloud, &format!("node recover {lost} --yes"))
+    cloud.until("the host is given up", || {
+        refuses(cloud, &format!("node recover {lost} --yes"), "stay failed")
     })?;
     ctl(cloud, "snapshot restore saved --wait")?;
     assert_eq!(host_of(cloud, "source")?, other_host(&lost));
