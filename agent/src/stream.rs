@@ -27,13 +27,13 @@ use nube_proto::agent::v1::CaptureTarget;
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
 use nube_proto::agent::v1::{
     BackupTarget, ConvertTarget, DiskTarget, FilesTarget, GrowTarget, MemoryTarget, MountReport,
-    NameTarget, OpenStream, PasswordReport, PasswordTarget, StreamOpened, StreamUp, TunnelTarget,
-    open_stream, stream_up,
+    NameTarget, OpenStream, PasswordReport, PasswordTarget, StreamDown, StreamOpened, StreamUp,
+    TunnelTarget, open_stream, stream_up,
 };
 use nube_types::limits::{
     CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
 };
-use nube_types::{InstanceId, PlacementEpoch, Queue, Share, Shares};
+use nube_types::{InstanceId, PlacementEpoch, ProjectId, Queue, Share, Shares};
 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -159,40 +159,49 @@ impl<D: Driver> Streams<D> {
             .await
             .map_err(|status| status.message().to_owned())?;
         let down = account.downward(down.into_inner());
+        self.relay(target?, project, up, down).await
+    }
+
+    async fn relay(
+        &self,
+        target: Target,
+        project: Option<ProjectId>,
+        up: mpsc::Sender<StreamUp>,
+        down: BoxStream<'static, Result<StreamDown, tonic::Status>>,
+    ) -> Result<(), String> {
         match target {
-            Err(error) => Err(error),
-            Ok(Target::Tunnel(guest)) => tunnel::splice(guest, up, down).await,
-            Ok(Target::Listens) => send_log(&Bytes::new(), up, down).await,
-            Ok(Target::Log(log)) => send_log(&log, up, down).await,
-            Ok(Target::Capture(file)) => send_all(file, up, down).await,
-            Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
-            Ok(Target::Console(console)) => serial::console(console, up, down).await,
-            Ok(Target::Screen(server)) => screen::relay(server, up, down).await,
-            Ok(Target::Exec(id, _place)) => exec::exec(&*self.driver, id, up, down).await,
-            Ok(Target::Backup(disks)) => {
+            Target::Tunnel(guest) => tunnel::splice(guest, up, down).await,
+            Target::Listens => send_log(&Bytes::new(), up, down).await,
+            Target::Log(log) => send_log(&log, up, down).await,
+            Target::Capture(file) => send_all(file, up, down).await,
+            Target::Follow(log) => serial::follow(log, up, down).await,
+            Target::Console(console) => serial::console(console, up, down).await,
+            Target::Screen(server) => screen::relay(server, up, down).await,
+            Target::Exec(id, _place) => exec::exec(&*self.driver, id, up, down).await,
+            Target::Backup(disks) => {
                 self.disks
                     .back_up(&*self.driver, (project, &disks), up, down)
                     .await
             }
-            Ok(Target::Disk(id, request)) => {
+            Target::Disk(id, request) => {
                 let disk = (id, request, project);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
-            Ok(Target::Convert(request)) => {
+            Target::Convert(request) => {
                 self.imports
                     .serve(&*self.driver, (project, request), up, down)
                     .await
             }
-            Ok(Target::Reader) => self.readers.serve(&*self.driver, project, up, down).await,
-            Ok(Target::Memory(id, request)) => {
+            Target::Reader => self.readers.serve(&*self.driver, project, up, down).await,
+            Target::Memory(id, request) => {
                 self.disks
                     .send_with_memory(&*self.driver, (id, &request), up, down)
                     .await
             }
-            Ok(Target::Files(image, memory)) => {
+            Target::Files(image, memory) => {
                 disk::answer(self.disks.fetch(&*self.driver, *image, memory), up, down).await
             }
-            Ok(Target::Grow(id, grow)) => {
+            Target::Grow(id, grow) => {
                 let epoch = PlacementEpoch(grow.placement_epoch);
                 let growing = self.driver.grow_disk(id, epoch, grow.disk_mib);
                 let growing = growing.map_err(|error| error.to_string());

@@ -140,12 +140,8 @@ fn guest(
         password: spec.password,
         disk_generation: spec.disk_generation,
     });
-    let tpm_key = hardware
-        .devices
-        .tpm
-        .is_on()
-        .then(|| spec.tpm_key[..].try_into());
-    let tpm_key = tpm_key.transpose().map_err(|_| "the TPM has no key")?;
+    let has_tpm = hardware.devices.tpm.is_on();
+    let tpm = has_tpm.then(|| tpm(&spec.tpm_key, &spec.tpm_state));
     let image_wire = spec.image.ok_or("no image was named")?;
     // Windows always reads a config drive, whatever its image names.
     let datasource = windows
@@ -187,10 +183,7 @@ fn guest(
             .filter(|limits| *limits != (0, 0)),
         without_nesting: spec.without_nesting,
         media: None,
-        tpm: tpm_key.map(|key| Tpm {
-            key,
-            state: spec.tpm_state.to_vec(),
-        }),
+        tpm: tpm.transpose()?,
         windows,
         wiring,
         pci_devices: spec.pci_devices.into_iter().map(pci_device).collect(),
@@ -200,6 +193,13 @@ fn guest(
             .transpose()?,
     };
     media::add(guest, spec.media)
+}
+
+fn tpm(key: &[u8], state: &[u8]) -> Result<Tpm, String> {
+    Ok(Tpm {
+        key: key.try_into().map_err(|_| "the TPM has no key")?,
+        state: state.to_vec(),
+    })
 }
 
 pub fn saved_memory(memory: v1::SavedMemory) -> Result<SavedMemory, String> {

@@ -14,6 +14,7 @@ pub mod restores;
 mod room;
 pub mod settings;
 pub mod site;
+mod snapshots;
 pub mod storage;
 mod tools;
 mod upkeep;

@@ -209,7 +209,8 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
     match is_incomplete {
         true => Err(
             Error::failed("instances without a backup stay failed").hint(format!(
-                "`cloudctl node recover {name} --from-image` makes their disks from their images"
+                "`cloudctl node recover {name} --from-image` makes their disks from their images; one that has a \
+                 snapshot with memory comes back with `cloudctl snapshot restore`"
             )),
         ),
         false => Ok(()),

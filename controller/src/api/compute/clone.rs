@@ -56,26 +56,14 @@ pub async fn clone(
 
     // Copy the disk, and register the copy as an image.
     let name = format!("clone-{:016x}", rand::random::<u64>());
+    let caller = (permit, change);
     let copy = if change.memory {
         check_same_size(&source, &validated.size)?;
         capture::warn_of_shared_secrets();
-        capture::of_one(
-            context,
-            &state,
-            (permit, change),
-            source.clone(),
-            capture::Purpose::Clones,
-        )
-        .await?
+        let purpose = capture::Purpose::Clones;
+        capture::of_one(context, &state, caller, source.clone(), purpose).await?
     } else {
-        create::of_disk(
-            context,
-            &state,
-            (permit, change),
-            source.clone(),
-            change.incremental,
-        )
-        .await?
+        create::of_disk(context, &state, caller, source.clone(), change.incremental).await?
     };
     let image = RegisterImage {
         name: field::host_name("name", &name)?,

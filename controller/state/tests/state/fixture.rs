@@ -6,6 +6,7 @@ pub mod class;
 mod cluster;
 pub mod groups;
 pub mod lab;
+pub mod memory;
 pub mod networks;
 pub mod recorded;
 pub mod room;

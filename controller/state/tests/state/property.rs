@@ -9,6 +9,7 @@
 
 mod closure;
 mod groups;
+mod memory;
 mod networks;
 mod room;
 mod routes;
@@ -556,6 +557,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         1 => storage::restores(),
         1 => routes::sequence(),
         1 => room::sequence(),
+        1 => memory::sequence(),
         1 => Just(fixture::recorded::by_version()[1].clone()),
         1 => Just(billing::settings()),
         1 => Just([billing::closing(), billing::corrections()].concat()),
@@ -724,7 +726,10 @@ fn hosts_change_by_replacement_or_move(
         }
         let is_new_disk = matches!(
             command,
-            Command::RestoreSnapshot(..) | Command::RebuildInstance(_) | Command::ChangeLab(_)
+            Command::RestoreSnapshot(..)
+                | Command::ResumeSnapshots(_)
+                | Command::RebuildInstance(_)
+                | Command::ChangeLab(_)
         );
         if now.node == instance.node && is_new_disk {
             prop_assert_eq!(now.epoch.0, instance.epoch.0 + 1);

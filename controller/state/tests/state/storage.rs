@@ -4,6 +4,7 @@ mod adoption;
 mod all_disks;
 mod bound;
 mod hardware;
+mod memory;
 mod references;
 pub mod restore;
 

@@ -88,6 +88,18 @@ impl Data {
             Command::ChangeInstance(change) if change.action == PowerAction::Delete => {
                 self.unknown.remove(&Origin::Instance(change.instance));
             }
+            // A lost instance gets a new host, and nobody has asked to destroy its disk on the old one.
+            Command::ResumeSnapshots(resume) => {
+                for (id, _) in resume
+                    .snapshots
+                    .iter()
+                    .filter(|(_, new_host)| new_host.is_none())
+                {
+                    if let Some(snapshot) = state.snapshots.get(id) {
+                        self.note_replacement(state, snapshot.instance);
+                    }
+                }
+            }
             Command::ChangeLab(change) => self.note_lab(state, change),
             Command::ResetSeat(project, _, named) => {
                 let servers = class::servers(state, *project);

@@ -48,6 +48,15 @@ fn mark(state: &State, command: &Command) -> Option<&'static str> {
         Command::LaunchInstances(launch) if launch.segments.is_some() => {
             "an instance was launched on a segment"
         }
+        Command::LaunchInstances(launch)
+            if launch.options.is_some_and(|options| options.resumes_memory) =>
+        {
+            "a running copy was launched"
+        }
+        Command::CreateSnapshot(_) => "a VM's memory was saved",
+        Command::CreateLabSnapshot(_) => "a lab's memory was saved",
+        Command::ResumeSnapshots(_) => "a snapshot with memory was restored",
+        Command::DeleteLabSnapshot(..) => "a lab's snapshot was deleted",
         Command::ResetSeat(project, ..) if lab::copy_in(state, *project).is_some() => {
             "a server of a student's lab was reset"
         }

@@ -10,7 +10,7 @@ use super::networks::{self, Port};
 use super::ops::{LARGER, Op, TYPE};
 use super::{
     Client, Known, billing, children, classes, groups, labs, restores, room, settings, site,
-    storage,
+    snapshots, storage,
 };
 use crate::checker::Checker;
 use crate::scenario::Scenario;
@@ -19,10 +19,11 @@ use crate::scenario::Scenario;
 type Draw = fn(&mut StdRng, &State, ProjectId, &str) -> Option<Command>;
 
 /// Returns each part of the workload, with whether it is on and the prefix of its names.
-fn parts(scenario: &Scenario) -> [(bool, &'static str, Draw); 11] {
+fn parts(scenario: &Scenario) -> [(bool, &'static str, Draw); 12] {
     [
         (scenario.room, "m", room::draw),
         (scenario.labs, "l", labs::draw),
+        (scenario.labs, "v", snapshots::draw),
         (scenario.bills, "c", children::draw),
         (scenario.bills, "t", classes::draw),
         (scenario.restores, "r", restores::draw),

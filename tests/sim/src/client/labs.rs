@@ -194,7 +194,7 @@ fn resets(state: &State, lab: &Lab) -> Option<Vec<RebuildInstance>> {
 
 /// Returns the launch of one instance. Its host is random, so that segments span hosts. A few
 /// launches keep the scheduler's host, whose agent may be too old.
-fn launch(
+pub(super) fn launch(
     random: &mut StdRng,
     state: &State,
     project: ProjectId,

@@ -162,7 +162,8 @@ impl BootSnapshot {
             // Fails if the VM has exited.
             control.ask("query-status").await.map_err(fault)?;
         }
-        // This run's console is in no log, because the guest boots next.
+        // This run's console is in no log, because the guest boots next. `doctor --report` finds the
+        // quote by its words.
         let console_tail = buffer.last_words().map_err(fault)?;
         Err(fault(format!(
             "the guest did not take its identity; its console ends with {console_tail:?}"

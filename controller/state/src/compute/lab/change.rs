@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{LABS_PER_PROJECT_MAX, SERVERS_PER_LAB_MAX};
-use nube_types::{InstanceId, LabId, Name, NetworkId, ProjectId, SegmentId};
+use nube_types::{InstanceId, LabId, Name, NetworkId, ProjectId, SegmentId, TimestampMs};
 
 use super::{Definition, Lab, Link, Member, Server, aside, together};
 use crate::cluster::event::Note;
@@ -17,7 +17,6 @@ use crate::network::segment::wiring::{self, Interface, Wiring};
 use crate::network::{network, segment};
 use crate::storage::snapshot::memory;
 use crate::{Instance, Kind, Outcome, Refusal, State, resource};
-use nube_types::TimestampMs;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeLab {

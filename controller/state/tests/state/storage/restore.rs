@@ -27,7 +27,7 @@ use crate::fixture::{self, PROJECT, recorded, settings};
 
 pub const HOME: NodeId = NodeId(91);
 pub const SPARE: NodeId = NodeId(92);
-const THIRD: NodeId = NodeId(93);
+pub const THIRD: NodeId = NodeId(93);
 /// The id that a removed host gets when it joins again.
 const REJOINED: NodeId = NodeId(94);
 pub const VM: InstanceId = InstanceId(90);

@@ -15,14 +15,14 @@ use nube_harness::{Cloud, Cloudctl, Size, guest_of};
 /// An editor with unsaved text, and a program that keeps its files in memory and on disk equal.
 const PROGRAMS: &str = r#"
 mkfifo /tmp/keys
-setsid vi /root/essay <>/tmp/keys >/dev/null 2>&1 &
+setsid vi ~/essay <>/tmp/keys >/dev/null 2>&1 &
 # It drops the keys that arrive while it starts.
 sleep 2; printf iunsaved >/tmp/keys
-setsid sh -c 'n=0; while n=$((n + 1)); do echo $n >>/tmp/count; echo $n >>/root/count; sync; sleep 0.1; done' </dev/null >/dev/null 2>&1 &
+(n=0; while n=$((n + 1)); do echo $n >>/tmp/count; echo $n >>~/count; sync; sleep 0.1; done) </dev/null >/dev/null 2>&1 &
 "#;
 /// It drops the page cache, so that the disk itself must have every number once.
 const COUNT: &str = "sync; echo 3 >/proc/sys/vm/drop_caches; \
-    awk '$1 != FNR { exit 1 } END { print FNR }' /root/count /tmp/count";
+    awk '$1 != FNR { exit 1 } END { print FNR }' ~/count /tmp/count";
 
 fn server<'a>(cloud: &'a Cloud, name: &'a str) -> Server<'a> {
     Server {
@@ -60,9 +60,9 @@ fn programs_continue(cloud: &Cloud, name: &str) -> Result<()> {
     counts_on(cloud, name)?;
     let guest = server(cloud, name);
     guest.run(
-        r"test ! -e /root/essay; printf ' text\033' >/tmp/keys; sleep 1; printf ':wq\r' >/tmp/keys",
+        r"test ! -e ~/essay; printf ' text\033' >/tmp/keys; sleep 1; printf ':wq\r' >/tmp/keys",
     )?;
-    guest.await_output("cat /root/essay", "unsaved text")?;
+    guest.await_output("cat ~/essay", "unsaved text")?;
     let before = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let seen: u64 = cloud.ssh(name, &["date +%s"])?.parse()?;
     ensure!(
@@ -96,14 +96,14 @@ fn programs_continue_after_a_restore_also_when_the_host_is_gone() -> Result<()> 
     let random_bytes = || server(cloud, "source").run("head -c 16 /dev/urandom | md5sum");
     ctl(cloud, "snapshot restore saved --wait")?;
     assert_eq!(
-        server(cloud, "source").run("grep -c ^ssh- /root/.ssh/authorized_keys")?,
+        server(cloud, "source").run("grep -c ^ssh- ~/.ssh/authorized_keys")?,
         "1"
     );
     let first_bytes = random_bytes()?;
     programs_continue(cloud, "source")?;
 
     ctl(cloud, "snapshot restore saved --boot --wait")?;
-    server(cloud, "source").await_output("test ! -e /tmp/count; head -n 1 /root/count", "1")?;
+    server(cloud, "source").await_output("test ! -e /tmp/count; head -n 1 ~/count", "1")?;
 
     let lost = host_of(cloud, "source")?;
     let guest = guest_of(&text(&snapshot, "instance_id")?)?;
@@ -143,7 +143,7 @@ fn a_running_copy_sleeps_moves_reboots_and_is_saved_again() -> Result<()> {
     // The memory is resumed only once, because the disk has changed since.
     ctl(cloud, "reboot grandchild --wait")?;
     server(cloud, "grandchild")
-        .await_output("test ! -e /tmp/count; cat /root/essay", "unsaved text")?;
+        .await_output("test ! -e /tmp/count; cat ~/essay", "unsaved text")?;
 
     ctl(cloud, "volume create data --size 32MiB")?;
     ctl(cloud, "volume attach data source")?;

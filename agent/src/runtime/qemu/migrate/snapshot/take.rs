@@ -158,6 +158,21 @@ async fn mirror_into<'a>(control: &'a Qmp, layer: &File, disk_bytes: u64) -> Res
     Ok(mirrors)
 }
 
+/// Starts the migration, and returns what the memory's file is to hold.
+async fn begin_saving(
+    control: &Qmp,
+    description: &Description,
+    memory_bytes: u64,
+) -> Result<impl Read + Send + use<>> {
+    // The process is not trusted to end the stream.
+    let stream_bytes_max = (PASSES_MAX + 2) * memory_bytes + (256 << 20);
+    let stream = save::channel(control).await?.take(stream_bytes_max);
+    let contents = io::Cursor::new(description.encode()?).chain(stream);
+    let downtime_ms = send::downtime_ms(&description.machine, &description.qemu);
+    send::begin_migration(control, downtime_ms).await?;
+    Ok(contents)
+}
+
 /// Follows a migration until it is complete. Returns when the VM was paused.
 async fn migrate(
     control: &Qmp,
@@ -256,15 +271,7 @@ impl Qemu {
         pace.wait_for(Cue::Begin).await?;
 
         let memory_bytes = spec.memory_mib << 20;
-        // The process is not trusted to end the stream.
-        let stream_bytes_max = (PASSES_MAX + 2) * memory_bytes + (256 << 20);
-        let stream = save::channel(&control).await?.take(stream_bytes_max);
-        let contents = io::Cursor::new(description.encode()?).chain(stream);
-        send::begin_migration(
-            &control,
-            send::downtime_ms(&description.machine, &description.qemu),
-        )
-        .await?;
+        let contents = begin_saving(&control, &description, memory_bytes).await?;
         let (memory, paused_at) = tokio::try_join!(
             self.store(contents, key, memory),
             migrate(&control, mirrors, memory_bytes, &pace)

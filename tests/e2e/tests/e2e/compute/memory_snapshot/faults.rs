@@ -128,7 +128,7 @@ fn a_busy_guest_a_full_disk_and_damaged_memory_leave_the_source_running() -> Res
     configure_agent(cloud, "node-1", "data_dir", &data)?;
     ctl(cloud, "start source --wait")?;
     let source = server(cloud, "source");
-    source.await_output("rm -f /root/count; echo ready", "ready")?;
+    source.await_output("rm -f ~/count; echo ready", "ready")?;
     source.run(super::PROGRAMS)?;
 
     let filler = disk.fill(16 << 20)?;
@@ -142,7 +142,7 @@ fn a_busy_guest_a_full_disk_and_damaged_memory_leave_the_source_running() -> Res
 
     let churn = "while :; do dd if=/dev/urandom of=/tmp/churn bs=1M count=20 conv=notrunc; done";
     source.run(&format!(
-        "touch /tmp/busy; setsid sh -c '{churn}' </dev/null >/dev/null 2>&1 &"
+        "touch /tmp/busy; ({churn}) </dev/null >/dev/null 2>&1 &"
     ))?;
     let snapshot = cloud.json(&["snapshot", "create", "busy", "--from", "source", "--memory"])?;
     source.run("touch /tmp/after")?;
