@@ -60,3 +60,19 @@ fn a_missing_program_fails_by_its_name() {
     let error = pack(&sources, place.path()).expect_err("not whole");
     assert!(format!("{error:#}").contains("cloud-agent"), "{error:#}");
 }
+
+#[test]
+#[ignore = "suite install"]
+fn apt_takes_the_package_from_the_repository_unless_it_was_changed() {
+    let place = tempfile::tempdir().expect("a directory");
+    let sources = sources(place.path());
+    pack(&sources, place.path()).expect("packed");
+    let mut script = Command::new(sources.root.join("deploy/xtask/src/deb/test-apt.sh"));
+    script
+        .arg(sources.root.join("deploy/apt-repository"))
+        .current_dir(place.path())
+        .env("LC_ALL", "C");
+    let output = process::capture_text(&mut script).expect("the script runs");
+    let results = "intact: accepted\nchanged package: refused\nother bytes: refused\nchanged index: refused\n";
+    assert!(output.ends_with(results), "{output}");
+}
