@@ -9,6 +9,7 @@ mod host;
 mod image;
 mod launch;
 mod machine;
+mod report;
 
 /// Renders the table of checks, followed by the suggested fixes, worst first.
 pub fn view(style: Style, checks: &[Check]) -> String {
@@ -116,6 +117,13 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
                 "report this",
             )),
         }
+    }
+    if let Some(path) = &args.report {
+        report::write(app, &checks, path).await?;
+        eprintln!(
+            "wrote {}; it names hosts, projects and IP addresses, so read it before you send it",
+            path.display()
+        );
     }
     let worst = nube_present::health::worst(&checks);
     app.output

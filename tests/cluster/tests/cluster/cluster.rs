@@ -1,6 +1,7 @@
 //! Tests of the control plane for the cluster's controllers, hosts, events and operations.
 
 pub mod abuse;
+pub mod bug_report;
 pub mod cluster_backup;
 pub mod greedy;
 pub mod leader_kills;

@@ -1,5 +1,7 @@
 //! Arguments of `doctor`.
 
+use std::path::PathBuf;
+
 use clap::Args;
 
 /// Check this host and the cluster, and suggest fixes.
@@ -12,6 +14,7 @@ use clap::Args;
 #[command(after_help = "Examples:
   cloudctl doctor
   cloudctl doctor --host
+  cloudctl doctor --report report.txt
   cloudctl doctor --launch --probe mirror.example.org:443
   cloudctl doctor --launch --image debian-12
   cloudctl doctor -o json | jq '.checks[] | select(.verdict != \"ok\")'")]
@@ -40,6 +43,10 @@ pub struct Doctor {
     #[arg(long, value_name = "HOST:PORT", default_value = "example.com:80")]
     #[arg(requires = "launch", value_parser = parse_probe)]
     pub probe: (String, u16),
+    /// Also write a file for a bug report: versions, hardware, checks, problems, operations and this
+    /// host's recent logs. It has no secrets, user-data, console output or e-mail addresses.
+    #[arg(long, value_name = "FILE")]
+    pub report: Option<PathBuf>,
 }
 
 fn parse_probe(text: &str) -> Result<(String, u16), String> {
