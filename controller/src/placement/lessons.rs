@@ -1,13 +1,13 @@
 //! The room that class hours reserve. At each lesson, the servers of all classes that meet then must fit
 //! beside the instances that give no way to a lesson. Every other instance only borrows that room.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_state::compute::room;
 use nube_state::compute::timetable::{Period, Week};
 use nube_state::identity::child;
 use nube_state::identity::class::Class;
-use nube_state::{Command, DesiredState, State, apply};
+use nube_state::{Command, DesiredState, Instance, State, apply};
 use nube_types::{Mib, NodeId, ProjectId, TimestampMs};
 use tonic::Status;
 
@@ -16,6 +16,9 @@ use crate::wire::timetable::period_at;
 
 /// Timetables repeat each week.
 const WEEK_MS: u64 = 7 * 86_400_000;
+pub const CLASS_ADVICE: &str =
+    "choose other times or smaller servers, or ask the operator for more room";
+const INSTANCE_ADVICE: &str = "choose a smaller type, or a VM of a type that releases its memory";
 
 /// How many servers need each amount of memory and vCPUs.
 pub type Demand = BTreeMap<(Mib, u32), u64>;
@@ -86,7 +89,7 @@ fn demand_of(state: &State, class: &Class) -> Demand {
     demand
 }
 
-/// The worst lesson of the week, if not all of its servers fit.
+/// A lesson whose servers do not all fit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortfall {
     pub servers: u64,
@@ -129,14 +132,31 @@ impl Reservations {
     }
 
     pub fn shortfall(&self) -> Option<Shortfall> {
-        self.shortfall_with(&self.room)
+        worst(self.shortfalls_with(&self.room))
     }
 
     /// Returns whether a guest that gives no way could run on the host without taking room from a lesson.
     pub fn admit(&self, host: NodeId, size: room::Size) -> bool {
         let mut room = self.room.clone();
         subtract(&mut room, host, size);
-        servers(self.shortfall_with(&room).as_ref()) <= servers(self.shortfall().as_ref())
+        total(&self.shortfalls_with(&room)) <= total(&self.shortfalls_with(&self.room))
+    }
+
+    /// Returns whether the instance would wait in vain, because lessons need every host that could take it.
+    fn shut_out(&self, state: &State, instance: &Instance) -> bool {
+        let needs_firm_room = instance
+            .room
+            .as_ref()
+            .is_some_and(|room| room.is_firm && !room.is_held);
+        if !needs_firm_room || instance.desired == DesiredState::Deleted {
+            return false;
+        }
+        let size = instance.running_size();
+        let mut hosts = state
+            .hosts()
+            .filter(|host| room::could_fit(host, size, instance.device_need()))
+            .peekable();
+        hosts.peek().is_some() && hosts.all(|host| !self.admit(host.facts.id, size))
     }
 
     /// Counts a planned guest that gives no way to lessons.
@@ -145,13 +165,13 @@ impl Reservations {
     }
 
     /// The most servers meet at the start of some lesson, so only those times are tried.
-    fn shortfall_with(&self, room: &BTreeMap<NodeId, (u64, u64)>) -> Option<Shortfall> {
+    fn shortfalls_with(&self, room: &BTreeMap<NodeId, (u64, u64)>) -> Vec<Shortfall> {
         let starts = self
             .claims
             .iter()
             .flat_map(|claim| &claim.lessons)
             .map(|(start, _)| *start);
-        let shortfalls = starts.map(|at| {
+        let shortfalls = BTreeSet::from_iter(starts).into_iter().map(|at| {
             let meeting = || self.claims.iter().filter(move |claim| claim.meets_at(at));
             let mut demand = Demand::new();
             for (size, count) in meeting().flat_map(|claim| &claim.demand) {
@@ -165,7 +185,7 @@ impl Reservations {
         });
         shortfalls
             .filter(|shortfall| shortfall.servers > 0)
-            .max_by_key(|shortfall| (shortfall.servers, std::cmp::Reverse(shortfall.at)))
+            .collect()
     }
 }
 
@@ -176,8 +196,14 @@ fn subtract(room: &mut BTreeMap<NodeId, (u64, u64)>, host: NodeId, (vcpus, memor
     }
 }
 
-fn servers(shortfall: Option<&Shortfall>) -> u64 {
-    shortfall.map_or(0, |shortfall| shortfall.servers)
+fn total(shortfalls: &[Shortfall]) -> u64 {
+    shortfalls.iter().map(|shortfall| shortfall.servers).sum()
+}
+
+fn worst(shortfalls: Vec<Shortfall>) -> Option<Shortfall> {
+    shortfalls
+        .into_iter()
+        .max_by_key(|shortfall| (shortfall.servers, std::cmp::Reverse(shortfall.at)))
 }
 
 /// Packs the servers onto the hosts, the largest first. Returns the number of those that do not fit.
@@ -202,17 +228,19 @@ pub fn exist(state: &State) -> bool {
     state.classes.iter().any(|class| class.hours.is_some())
 }
 
-/// Refuses a change after which more servers of a lesson would lack room than before. The caller's
+/// Refuses a change after which more servers of the week's lessons would lack room than before. The caller's
 /// project learns the names of its own classes only.
 pub fn check_change(
     before: &Reservations,
     after: &Reservations,
     project: ProjectId,
+    advice: &str,
 ) -> Result<(), Status> {
-    let Some(shortfall) = after
-        .shortfall()
-        .filter(|new| new.servers > servers(before.shortfall().as_ref()))
-    else {
+    let old = before.shortfalls_with(&before.room);
+    let mut new = after.shortfalls_with(&after.room);
+    let has_grown = total(&new) > total(&old);
+    new.retain(|shortfall| !old.contains(shortfall));
+    let Some(shortfall) = worst(new).filter(|_| has_grown) else {
         return Ok(());
     };
     let (own, others): (Vec<_>, Vec<_>) = shortfall
@@ -222,8 +250,7 @@ pub fn check_change(
     let mut names = Vec::from_iter(own.iter().map(|(_, name)| format!("`{name}`")));
     names.extend((!others.is_empty()).then(|| format!("{} of other projects", others.len())));
     Err(status::no_capacity(format!(
-        "the hosts would lack room for {} at {}, when these classes meet or prepare to: {}; choose other hours, \
-         a shorter lead time, a smaller type, or one that releases its memory",
+        "the hosts would lack room for {} at {}, when these classes meet or prepare to: {}; {advice}",
         nube_present::text::plural(shortfall.servers as usize, "server"),
         nube_present::text::time(shortfall.at.0),
         names.join(", ")
@@ -251,9 +278,36 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
         return Ok(());
     }
     // A command that is refused gets its own error when it is applied.
-    match apply::previewed(state, command) {
-        Ok(after) => check_change(&Reservations::of(state), &Reservations::of(&after), project),
-        Err(_) => Ok(()),
+    let Ok(changed) = apply::previewed(state, command) else {
+        return Ok(());
+    };
+    let (before, after) = (Reservations::of(state), Reservations::of(&changed));
+    if let Command::SetTimetable(_, plan) = command {
+        let advice = if plan.is_some() {
+            CLASS_ADVICE
+        } else {
+            "stop the class's servers first"
+        };
+        return check_change(&before, &after, project, advice);
+    }
+    check_change(&before, &after, project, INSTANCE_ADVICE)?;
+
+    let was_shut_out = |id| {
+        state
+            .instances
+            .get(id)
+            .is_some_and(|old| before.shut_out(state, old))
+    };
+    let mut instances = changed.instances_of(project, None);
+    match instances
+        .find(|instance| after.shut_out(&changed, instance) && !was_shut_out(&instance.id))
+    {
+        None => Ok(()),
+        Some(instance) => Err(status::no_capacity(format!(
+            "`{}` could never start: it cannot give way to lessons, and they have reserved the room that it \
+             needs; {INSTANCE_ADVICE}",
+            instance.name
+        ))),
     }
 }
 

@@ -48,6 +48,24 @@ pub fn read(requested: &v1::Timetable, now: TimestampMs) -> Result<(Week, Period
     Ok((week, period))
 }
 
+/// Returns new hours with the period that they begin in. The lesson that runs under the `old` ones keeps
+/// its end if it is an extra one, or if nothing else would end it.
+pub fn after_running_lesson(
+    old: Option<&Timetable>,
+    (week, period): (Week, Period),
+    now: TimestampMs,
+) -> (Week, Period) {
+    let Some(old) = old.filter(|old| old.period.is_open && now < old.period.until) else {
+        return (week, period);
+    };
+    let is_extra = period_at(&old.week, now).is_ok_and(|regular| regular != old.period);
+    let keeps_end = match period.is_open {
+        true => is_extra && period.until < old.period.until,
+        false => is_extra || !week.is_binding,
+    };
+    (week, if keeps_end { old.period } else { period })
+}
+
 fn lessons(text: &str) -> Result<Vec<Lesson>, String> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("at most {TEXT_BYTES_MAX} bytes"));
@@ -266,6 +284,39 @@ mod test {
         ] {
             let refused = in_berlin(typed, "2027-01-04T00:00Z").expect_err(typed);
             assert!(refused.message().contains(cause), "{typed}: {refused}");
+        }
+    }
+
+    #[test]
+    fn new_hours_leave_a_running_lesson_its_end() {
+        let now = "2027-01-04T10:00Z";
+        let regular = in_berlin("Mon 10-12", now).expect("valid");
+        let extra = Timetable {
+            period: Period {
+                is_open: true,
+                until: ms("2027-01-04T15:00Z"),
+            },
+            ..in_berlin("Tue 10-12", now).expect("valid")
+        };
+        for (old, lessons, is_binding, keeps_end) in [
+            (&extra, "Thu 10-12", true, true),
+            (&extra, "Mon 10-12", false, true),
+            (&extra, "Mon 10-20", false, false),
+            (&regular, "Thu 10-12", false, true),
+            (&regular, "Thu 10-12", true, false),
+            (&regular, "Mon 10-11:30", false, false),
+        ] {
+            let new = in_berlin(lessons, now).expect(lessons);
+            let week = Week {
+                is_binding,
+                ..new.week
+            };
+            let (_, period) = after_running_lesson(Some(old), (week, new.period), ms(now));
+            assert_eq!(
+                period,
+                if keeps_end { old.period } else { new.period },
+                "{lessons} {is_binding}"
+            );
         }
     }
 

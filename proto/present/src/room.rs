@@ -31,6 +31,7 @@ pub(crate) fn describe(fields: Fields, instance: &Instance) -> Fields {
         return fields;
     };
     let state = match room.held {
+        true if room.devices.is_some() => "held until it stops".to_owned(),
         true => "held until it stops or sleeps".to_owned(),
         false if is_waiting(instance) => format!(
             "awaited since {}, until {} at most",

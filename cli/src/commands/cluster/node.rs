@@ -91,13 +91,18 @@ async fn offer(
     address: String,
     name: String,
 ) -> Result<()> {
+    let action = if name.is_empty() {
+        "withdraw device"
+    } else {
+        "offer device"
+    };
     let request = OfferDeviceRequest {
         request_id: client.request_id(),
         node,
         address,
         name,
     };
-    print_devices(app, &client.call("offer device", request).await?)
+    print_devices(app, &client.call(action, request).await?)
 }
 
 impl From<args::Ceiling> for NodeCeiling {

@@ -278,7 +278,11 @@ impl InstanceService for Service {
                 .as_ref()
                 .map(|requested| timetable::read(requested, state.time));
             let owner = Owner::Instance(permit.project, find(state)?);
-            Ok(Command::SetTimetable(owner, plan.transpose()?))
+            let old = nube_state::compute::timetable::get(state, &owner);
+            let plan = plan
+                .transpose()?
+                .map(|plan| timetable::after_running_lesson(old, plan, state.time));
+            Ok(Command::SetTimetable(owner, plan))
         };
         let state = mutate(&self.context, &change, &permit, set).await?.state;
         let instance = resolve::by_id(&state, find(&state)?)?;

@@ -167,6 +167,17 @@ fn warn_of_closed_hours(class: &Class, exam: &Exam, now: TimestampMs) {
     }
 }
 
+/// Warns that a class without hours has no claim on the room that it has shared.
+fn warn_of_other_lessons(state: &State, class: &Class) {
+    let with_hours = state.classes.iter().filter(|class| class.hours.is_some());
+    if class.hours.is_some() && with_hours.count() > 1 {
+        warning::add(
+            "without hours, its servers start only in room that no other class's lesson has reserved, \
+             and may wait in vain; setting hours again undoes this",
+        );
+    }
+}
+
 impl Service {
     /// Commits the command for a class, and answers with the class.
     async fn commit<T: Sync>(
@@ -347,9 +358,15 @@ impl ClassService for Service {
                 .timetable
                 .as_ref()
                 .map(|requested| timetable::read(requested, state.time));
+            let plan = plan.transpose()?.map(|plan| {
+                timetable::after_running_lesson(class.hours.as_ref(), plan, state.time)
+            });
+            if plan.is_none() {
+                warn_of_other_lessons(state, class);
+            }
             Ok(Command::SetTimetable(
                 Owner::Class(class.parent, class.name.clone()),
-                plan.transpose()?,
+                plan,
             ))
         };
         self.commit((&permit, &change), &change.class_name, set)

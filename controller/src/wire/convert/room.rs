@@ -96,7 +96,11 @@ pub fn why_waiting(state: &State, instance: &Instance, ahead: usize) -> String {
         .nodes
         .get(&instance.node)
         .is_none_or(|host| !host.reachable);
-    let need = queue::describe_need(instance);
+    let mut need = queue::describe_need(instance);
+    let is_firm = instance.room.as_ref().is_some_and(|room| room.is_firm);
+    if is_firm && state.classes.iter().any(|class| class.hours.is_some()) {
+        need += " beside the room of the week's lessons";
+    }
     match ahead {
         _ if is_host_silent => "it waits for its host, which does not answer".to_owned(),
         _ if moves::of_instance(state, instance.id).is_some() => {

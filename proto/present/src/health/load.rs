@@ -13,6 +13,7 @@ use crate::room;
 use crate::text::{age, enum_word, plural, time};
 
 const AREA: &str = "load";
+pub(super) const LESSONS: &str = "room for lessons";
 /// Allocating more than this share of all memory gives a warning.
 const MEMORY_PERCENT_MAX: u64 = 90;
 
@@ -210,8 +211,7 @@ pub fn lessons_without_room(count: u64, classes: &[String]) -> Check {
         plural(count as usize, "server")
     );
     let todo = "add a host, move a lesson, or delete servers that keep their memory";
-    Check::warn(AREA, "room for lessons", found, todo)
-        .affecting(named(classes.iter().map(String::as_str)))
+    Check::warn(AREA, LESSONS, found, todo).affecting(named(classes.iter().map(String::as_str)))
 }
 
 /// Checks that memory is left and that no host is oversubscribed. The scheduler never

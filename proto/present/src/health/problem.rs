@@ -30,7 +30,10 @@ impl From<&Problem> for Check {
 
 /// Returns whether a client that can list hosts, instances and the site repeats this check itself.
 fn is_repeated(name: &str) -> bool {
-    !upkeep::NAMES.contains(&name) && !name.starts_with("controller ")
+    let mut leaders_own = upkeep::NAMES
+        .iter()
+        .chain(&[super::load::LESSONS, "controller "]);
+    !leaders_own.any(|start| name.starts_with(start))
 }
 
 /// Adds the leader's problems to a client's checks. Of a check that both run, the client's result
@@ -70,5 +73,27 @@ impl View for Problem {
             true => format!("{}: {}", self.name, self.next_step),
             false => format!("{}: {}; {}", self.name, self.cause, self.next_step),
         })
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::health::load;
+
+    #[test]
+    fn a_client_shows_the_checks_that_only_the_leader_runs() {
+        let names = ["lab/web".to_owned()];
+        let checks = [
+            Some(load::lessons_without_room(1, &names)),
+            Some(upkeep::failing_loop("mail", 3, "refused")),
+            upkeep::missing_disks("h1", &names),
+            upkeep::stray_copies("h1", &names),
+            upkeep::unrestorable(&names),
+        ];
+        for check in checks.map(|check| check.expect("a problem")) {
+            assert!(!is_repeated(&check.name), "{}", check.name);
+        }
+        assert!(is_repeated("host h1"));
     }
 }

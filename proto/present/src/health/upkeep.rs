@@ -17,8 +17,12 @@ pub const CA_CERTIFICATE: &str = "cluster's CA";
 pub const API_CERTIFICATE: &str = "API certificate";
 pub const WILDCARD_CERTIFICATE: &str = "names' certificate";
 const PUBLISHED_NAMES: &str = "published names";
-/// The names of all checks here.
-pub(super) const NAMES: [&str; 9] = [
+const UNRESTORABLE: &str = "servers without backups";
+const BACKGROUND_WORK: &str = "background work: ";
+const DISKS_OF: &str = "disks of ";
+const COPIES_ON: &str = "copies on ";
+/// The name of each check here begins with one of these.
+pub(super) const NAMES: [&str; 13] = [
     DISK_BACKUPS,
     DAMAGED_FILES,
     CLUSTER_BACKUPS,
@@ -28,6 +32,10 @@ pub(super) const NAMES: [&str; 9] = [
     API_CERTIFICATE,
     WILDCARD_CERTIFICATE,
     PUBLISHED_NAMES,
+    UNRESTORABLE,
+    BACKGROUND_WORK,
+    DISKS_OF,
+    COPIES_ON,
 ];
 /// Three weeks leave time to get a new certificate.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
@@ -118,7 +126,7 @@ pub fn heartbeat(is_paused: bool, error: Option<&str>) -> Option<Check> {
 pub fn failing_loop(name: &str, failures: u32, last_cause: &str) -> Check {
     let found = format!("has failed {failures} times in a row: {last_cause}");
     let todo = "remove the cause, and it continues by itself; the leader's log has the details";
-    Check::warn(AREA, format!("background work: {name}"), found, todo)
+    Check::warn(AREA, format!("{BACKGROUND_WORK}{name}"), found, todo)
 }
 
 /// Returns the most serious problem of the published names. `has_edge` is whether the proxy's host
@@ -163,7 +171,7 @@ pub fn missing_disks(host: &str, disks: &[String]) -> Option<Check> {
         "if their files can come back, put them in place, and they continue; otherwise `cloudctl \
          node recover {host}` restores those with a backup, and their owners must delete the rest"
     );
-    let check = Check::fail(AREA, format!("disks of {host}"), "they are missing", todo);
+    let check = Check::fail(AREA, format!("{DISKS_OF}{host}"), "they are missing", todo);
     (!disks.is_empty()).then(|| check.affecting(named(disks.iter().map(String::as_str))))
 }
 
@@ -171,7 +179,7 @@ pub fn missing_disks(host: &str, disks: &[String]) -> Option<Check> {
 pub fn stray_copies(host: &str, disks: &[String]) -> Option<Check> {
     let found = "it has copies of disks that the cluster places elsewhere, which may be the newest";
     let todo = "`cloudctl cluster differences` compares them, and says how to settle each";
-    let check = Check::warn(AREA, format!("copies on {host}"), found, todo);
+    let check = Check::warn(AREA, format!("{COPIES_ON}{host}"), found, todo);
     (!disks.is_empty()).then(|| check.affecting(named(disks.iter().map(String::as_str))))
 }
 
@@ -179,6 +187,6 @@ pub fn stray_copies(host: &str, disks: &[String]) -> Option<Check> {
 pub fn unrestorable(servers: &[String]) -> Option<Check> {
     let found = "they should be restored when their host fails, but have no backup";
     let todo = "give each a schedule with `cloudctl backup schedule`";
-    let check = Check::warn(AREA, "servers without backups", found, todo);
+    let check = Check::warn(AREA, UNRESTORABLE, found, todo);
     (!servers.is_empty()).then(|| check.affecting(named(servers.iter().map(String::as_str))))
 }

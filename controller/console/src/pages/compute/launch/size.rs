@@ -85,8 +85,13 @@ fn choice(size: &InstanceType) -> Choice {
     } else {
         "VM"
     };
+    let sharing = match &size.devices {
+        Some(devices) => format!("\n{}", nube_present::room::devices(devices)),
+        None if size.releases_memory => "\nA start may wait for memory".to_owned(),
+        None => String::new(),
+    };
     Choice::plain(&size.name).detail(format!(
-        "{} {} per month\n{kind} · {} vCPU\n{} memory\n{} disk",
+        "{} {} per month\n{kind} · {} vCPU\n{} memory\n{} disk{sharing}",
         amount(size.price_nanos_per_month),
         size.currency,
         size.vcpus,

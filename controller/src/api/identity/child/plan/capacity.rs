@@ -10,15 +10,15 @@ use crate::api::identity::child::control;
 use crate::context::Context;
 use crate::placement::lessons::{self, Claim, Reservations};
 use crate::wire::field;
+use crate::wire::timetable::after_running_lesson;
 
 impl Plan {
     /// Returns the hours that the class must be given, unless it has them.
     pub fn new_hours(&self, state: &State) -> Option<(Week, Period)> {
-        let present = timetable::get(state, &self.owner()).map(|hours| &hours.week);
-        self.spec
-            .hours
-            .clone()
-            .filter(|(week, _)| Some(week) != present)
+        let present = timetable::get(state, &self.owner());
+        let new = self.spec.hours.clone()?;
+        let is_changed = present.is_none_or(|present| present.week != new.0);
+        is_changed.then(|| after_running_lesson(present, new, state.time))
     }
 
     pub fn owner(&self) -> Owner {
@@ -50,7 +50,7 @@ impl Plan {
         let launches = &self.spec.launches;
         launch::check_room_for_all(context, state, launches, hours.is_some(), &mut after)?;
         let Some((week, period)) = hours else {
-            return lessons::check_change(&before, &after, self.spec.parent);
+            return lessons::check_change(&before, &after, self.spec.parent, lessons::CLASS_ADVICE);
         };
 
         let class = (self.spec.parent, self.spec.class.to_string());
@@ -65,6 +65,6 @@ impl Plan {
         }
         after.claims.retain(|other| other.class != claim.class);
         after.claims.push(claim);
-        lessons::check_change(&before, &after, self.spec.parent)
+        lessons::check_change(&before, &after, self.spec.parent, lessons::CLASS_ADVICE)
     }
 }

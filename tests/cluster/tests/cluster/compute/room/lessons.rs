@@ -170,6 +170,76 @@ fn a_server_that_keeps_its_memory_cannot_take_the_room_of_a_lesson() -> Result<(
 
 #[test]
 #[ignore = "suite compute"]
+fn a_server_that_lessons_would_shut_out_is_refused_or_warned_of() -> Result<()> {
+    let school = School::open(&[HOST])?;
+    let cloud = &school.cloud;
+    for (name, hours) in [("os", "8-10"), ("db", "11-13")] {
+        school.create("school", name, Some(hours))?.ok()?;
+        school.await_servers(name, "STOPPED")?;
+    }
+    ctl(
+        cloud,
+        &format!("launch micro --name guest --type {SHARED} --wait running"),
+    )?;
+    ctl(cloud, "stop guest --wait")?;
+    refused_for(
+        cloud,
+        "resize guest --type n1.small",
+        EXHAUSTED,
+        "releases its memory",
+    )?;
+    ctl(cloud, "--project school class open os --until 1h")?;
+    school.await_servers("os", "RUNNING")?;
+    ctl(cloud, "start guest")?;
+    refused_for(
+        cloud,
+        "resize guest --type n1.small",
+        EXHAUSTED,
+        "could never start",
+    )?;
+    ctl(cloud, "resize guest --type n1.micro")?;
+
+    let removal = cloud.try_ctl(&["--project=school", "class", "hours", "db", "--remove"])?;
+    ensure!(
+        removal.code == Some(0) && removal.err.contains("may wait in vain"),
+        "{removal:?}"
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_lesson_that_has_lost_its_host_is_reported_and_no_more_are_added() -> Result<()> {
+    let hosts = [1_300, 700].map(|memory_mib| Host { memory_mib, ..HOST });
+    let school = School::open(&hosts)?;
+    let cloud = &school.cloud;
+    school.create("school", "os", Some("8-10"))?.ok()?;
+    school.await_servers("os", "STOPPED")?;
+    cloud.process("node-2")?.kill()?;
+    cloud.until("the host is given up", || {
+        ctl(cloud, "node recover node-2 --from-image --yes")
+    })?;
+    cloud.until("doctor warns", || {
+        let doctor = cloud.try_ctl(&["doctor"])?;
+        ensure!(doctor.out.contains("room for lessons"), "{doctor:?}");
+        Ok(())
+    })?;
+    let error = school
+        .create("school", "db", Some("14-16"))?
+        .refused(EXHAUSTED)?;
+    assert!(error.contains("`db`") && !error.contains("`os`"), "{error}");
+    ctl(
+        cloud,
+        &format!(
+            "--project school class hours os {} 9-11 --zone UTC",
+            school.day
+        ),
+    )
+    .map(drop)
+}
+
+#[test]
+#[ignore = "suite compute"]
 fn a_scaling_group_grows_only_beside_the_lessons() -> Result<()> {
     let school = School::open(&[HOST])?;
     let cloud = &school.cloud;
