@@ -43,6 +43,7 @@ pub fn routes() -> Vec<Route> {
         network::gateway::routes,
         compute::scaling_group::routes,
         cluster::health::routes,
+        cluster::backup::routes,
         cluster::node::routes,
         storage::image::routes,
         compute::instance::routes,

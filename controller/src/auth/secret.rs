@@ -13,6 +13,7 @@ use ssh_key::private::Ed25519Keypair;
 use ssh_key::{LineEnding, PrivateKey};
 
 use crate::auth::Permit;
+use crate::images::target::Owner;
 
 const NONCE_BYTES: usize = 12;
 /// The length of an AWS secret access key: 40 characters, which are hexadecimal digits here.
@@ -188,9 +189,12 @@ impl Secret {
         )
     }
 
-    /// Identifies the secret, and so a cluster and all that were restored from it.
-    pub fn fingerprint(&self) -> String {
-        hex::encode(&self.derive("fingerprint", b"")[..8])
+    /// Returns what finds and opens the backups of a cluster, and of all that were restored from it.
+    pub fn backup_owner(&self) -> Owner {
+        Owner {
+            fingerprint: hex::encode(&self.derive("fingerprint", b"")[..8]),
+            key: self.derive("cluster-backup", b""),
+        }
     }
 
     /// Returns a person's ID. With a password, `issuer` is empty and `subject` is the address.

@@ -310,7 +310,8 @@ impl Blobs {
     ) -> Result<usize, BlobError> {
         let oldest_s = crate::time::wall().seconds().saturating_sub(age.as_secs());
         let is_old = |file: &&ObjectMeta| {
-            u64::try_from(file.last_modified.timestamp()).is_ok_and(|at_s| at_s < oldest_s)
+            age.is_zero()
+                || u64::try_from(file.last_modified.timestamp()).is_ok_and(|at_s| at_s < oldest_s)
         };
         let mut removed = 0;
         for file in self.list().await?.iter().filter(is_old) {

@@ -3,12 +3,15 @@
 //! ```text
 //! TARGET/nube-FINGERPRINT/sha256/DIGEST        the state of each backup, images and disk backups
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.json the list that makes a backup complete, written last
+//! TARGET/nube-FINGERPRINT/backups/TIME_MS.sealed  the list of an encrypted backup
 //! ```
-//! The fingerprint is that of the cluster secret, so several clusters can share a target.
+//! The fingerprint is that of the cluster secret, so several clusters can share a target. The files of
+//! an encrypted backup have a keyed hash of their digest as their name.
 
-use std::collections::BTreeSet;
-use std::fmt;
-use std::path::{Component, Path, PathBuf};
+mod cipher;
+mod location;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +24,11 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
-use super::blob::{BlobError, Blobs, Hasher};
-use crate::config::{Bucket, Config};
+use super::blob::{BlobError, Blobs, Hasher, Upload};
+use crate::config::Bucket;
+
+use self::cipher::{Cipher, Data};
+pub use self::location::Location;
 
 /// The folder that has one list for each complete backup.
 const LISTS: &str = "backups";
@@ -34,13 +40,6 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[error("it has no backup of the cluster with this secret; is its disk mounted?")]
 pub struct NoFolder;
-
-/// Where a target is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Location {
-    Directory(PathBuf),
-    Bucket { name: String, prefix: String },
-}
 
 /// The service that has a bucket, and the key for it.
 pub struct S3 {
@@ -59,84 +58,66 @@ pub struct List {
     pub files: Vec<String>,
 }
 
-/// One cluster's folder in a target.
-pub struct Target {
-    pub files: Blobs,
+/// What a cluster's secret gives to find and read its backups.
+pub struct Owner {
+    pub fingerprint: String,
+    pub key: [u8; 32],
 }
 
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// How a backup is stored. A target has both forms until the backups of an earlier plan expire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    Plain,
+    Encrypted,
+}
+
+impl Form {
+    pub fn of(plan: &nube_state::cluster::backup_schedule::Plan) -> Self {
+        match plan.is_encrypted {
+            true => Self::Encrypted,
+            false => Self::Plain,
+        }
+    }
+
+    fn other(self) -> Self {
         match self {
-            Self::Directory(path) => path.display().fmt(f),
-            Self::Bucket { name, prefix } if prefix.is_empty() => write!(f, "s3://{name}"),
-            Self::Bucket { name, prefix } => write!(f, "s3://{name}/{prefix}"),
+            Self::Plain => Self::Encrypted,
+            Self::Encrypted => Self::Plain,
+        }
+    }
+
+    fn list_suffix(self) -> &'static str {
+        match self {
+            Self::Plain => ".json",
+            Self::Encrypted => ".sealed",
         }
     }
 }
 
-/// Resolves the symbolic links in the part of a path that exists.
-fn resolved(path: &Path) -> PathBuf {
-    let existing = path.ancestors().find_map(|start| {
-        Some(
-            start
-                .canonicalize()
-                .ok()?
-                .join(path.strip_prefix(start).ok()?),
-        )
-    });
-    existing.unwrap_or_else(|| path.to_owned())
+/// A complete backup in a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listed {
+    pub time_ms: u64,
+    pub form: Form,
 }
 
-impl Location {
-    /// Parses an absolute path or `s3://BUCKET[/PREFIX]`. The error is a message for the user.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let rule = || {
-            format!("`{text}` is neither an absolute path without `..` nor s3://BUCKET[/PREFIX]")
-        };
-        let Some(rest) = text.strip_prefix("s3://") else {
-            let path = Path::new(text);
-            let is_plain =
-                path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
-            return is_plain
-                .then(|| Self::Directory(path.components().collect()))
-                .ok_or_else(rule);
-        };
-        let rest = rest.trim_end_matches('/');
-        let is_plain = |part: &str| {
-            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-            !part.trim_matches('.').is_empty() && part.chars().all(is_allowed)
-        };
-        if !rest.split('/').all(is_plain) {
-            return Err(rule());
-        }
-        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        Ok(Self::Bucket {
-            name: name.to_owned(),
-            prefix: prefix.to_owned(),
+impl Listed {
+    fn path(self) -> object_store::path::Path {
+        format!("{LISTS}/{}{}", self.time_ms, self.form.list_suffix()).into()
+    }
+
+    fn parse(file_name: &str) -> Option<Self> {
+        [Form::Plain, Form::Encrypted].into_iter().find_map(|form| {
+            let time_ms = file_name.strip_suffix(form.list_suffix())?.parse().ok()?;
+            Some(Self { time_ms, form })
         })
     }
-
-    /// Refuses the controller's own stores, which would be lost together with what they back up.
-    pub fn check_apart(&self, endpoint: Option<&str>, config: &Config) -> Result<(), String> {
-        let is_own = match self {
-            Self::Directory(path) => [&config.image_dir, &config.data_dir]
-                .iter()
-                .any(|own| resolved(path).starts_with(resolved(own))),
-            Self::Bucket { name, .. } => config.image_bucket.as_ref().is_some_and(|own| {
-                own.name == *name && Some(own.endpoint.trim_end_matches('/')) == endpoint
-            }),
-        };
-        match is_own {
-            true => Err(format!(
-                "`{self}` holds the cluster's own files; choose another place"
-            )),
-            false => Ok(()),
-        }
-    }
 }
 
-fn list_path(time_ms: u64) -> object_store::path::Path {
-    format!("{LISTS}/{time_ms}.json").into()
+/// One cluster's folder in a target.
+pub struct Target {
+    files: Blobs,
+    cipher: Cipher,
 }
 
 /// Parses a digest from a [`List`].
@@ -150,9 +131,15 @@ pub fn digest(text: &str) -> anyhow::Result<[u8; 32]> {
 pub async fn copy<E: Into<anyhow::Error>>(
     to: &Blobs,
     file: &Blob,
+    data: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> anyhow::Result<()> {
+    fill(to.upload(file.sha256, file.size_bytes).await?, data).await
+}
+
+async fn fill<E: Into<anyhow::Error>>(
+    mut upload: Upload,
     mut data: impl Stream<Item = Result<Bytes, E>> + Unpin,
 ) -> anyhow::Result<()> {
-    let mut upload = to.upload(file.sha256, file.size_bytes).await?;
     while let Some(part) = data.next().await {
         let written = match part.map_err(Into::into) {
             Ok(part) => upload.write(part).await.map_err(Into::into),
@@ -166,16 +153,32 @@ pub async fn copy<E: Into<anyhow::Error>>(
     Ok(upload.finish().await?)
 }
 
+/// Passes a stream on, and ends it with an error unless it has the digest.
+fn verified(data: Data, sha256: [u8; 32]) -> Data {
+    let pass_on = move |(mut data, mut hasher): (Data, Hasher)| async move {
+        if let Some(part) = data.try_next().await? {
+            hasher.update(part.clone()).await;
+            return Ok(Some((part, (data, hasher))));
+        }
+        let digest = hasher.finish().await;
+        ensure!(
+            digest == sha256,
+            BlobError::Mismatch(format!("the bytes have sha256 {}", hex::encode(digest)))
+        );
+        Ok(None)
+    };
+    futures::stream::try_unfold((data, Hasher::default()), pass_on).boxed()
+}
+
 impl Target {
-    /// Opens the folder of the cluster whose secret has this `fingerprint`. A directory must have
-    /// that folder already, unless `may_create` is set. A bucket gets no request yet.
+    /// Opens the owner's folder. A directory must have that folder already, unless `may_create` is set. A bucket gets no request yet.
     pub fn open(
         location: &Location,
         s3: Option<S3>,
-        fingerprint: &str,
+        owner: &Owner,
         may_create: bool,
     ) -> anyhow::Result<Self> {
-        let folder = format!("nube-{fingerprint}");
+        let folder = format!("nube-{}", owner.fingerprint);
         let files = match (location, s3) {
             (Location::Directory(path), _) => {
                 // A missing directory may be a file system that is not mounted.
@@ -202,103 +205,160 @@ impl Target {
             }
             (Location::Bucket { .. }, None) => bail!("a bucket needs --s3-endpoint"),
         };
-        Ok(Self { files })
+        Ok(Self {
+            files,
+            cipher: Cipher::new(owner.key),
+        })
     }
 
-    /// Returns the times of the complete backups, oldest first.
-    pub async fn times_ms(&self) -> anyhow::Result<Vec<u64>> {
+    /// Returns the complete backups, oldest first.
+    pub async fn backups(&self) -> anyhow::Result<Vec<Listed>> {
         let lists: Vec<_> = self
             .files
             .store
             .list(Some(&LISTS.into()))
             .try_collect()
             .await?;
-        let times = lists.iter().filter_map(|list| {
-            list.location
-                .filename()?
-                .strip_suffix(".json")?
-                .parse()
-                .ok()
-        });
-        Ok(Vec::from_iter(BTreeSet::from_iter(times)))
+        let names = lists.iter().filter_map(|list| list.location.filename());
+        let mut backups = Vec::from_iter(names.filter_map(Listed::parse));
+        backups.sort_by_key(|backup| backup.time_ms);
+        Ok(backups)
     }
 
-    /// Reads the list of the backup that was taken at this time.
-    pub async fn list(&self, time_ms: u64) -> anyhow::Result<List> {
-        let path = list_path(time_ms);
-        let text = self.files.store.get(&path).await?.bytes().await?;
-        serde_json::from_slice(&text).with_context(|| format!("{path} is damaged"))
+    pub async fn list(&self, backup: Listed) -> anyhow::Result<List> {
+        let path = backup.path();
+        let mut text = cipher::data(self.files.store.get(&path).await?.bytes().await?);
+        if backup.form == Form::Encrypted {
+            text = self.cipher.decrypt(path.as_ref(), text).await?;
+        }
+        serde_json::from_slice(&cipher::collect(text).await?)
+            .with_context(|| format!("{path} is damaged"))
     }
 
     /// Completes a backup whose files are all stored.
-    pub async fn complete(&self, time_ms: u64, list: &List) -> anyhow::Result<()> {
-        let text = serde_json::to_vec(list)?;
-        self.files
-            .store
-            .put(&list_path(time_ms), text.into())
-            .await?;
+    pub async fn complete(&self, backup: Listed, list: &List) -> anyhow::Result<()> {
+        let path = backup.path();
+        let mut text = serde_json::to_vec(list)?;
+        if backup.form == Form::Encrypted {
+            text = cipher::collect(self.cipher.encrypt(path.as_ref(), cipher::data(text))).await?;
+        }
+        self.files.store.put(&path, text.into()).await?;
         Ok(())
     }
 
-    /// Reads the target's copy of a file, and returns whether it exists and has the right digest.
-    pub async fn is_intact(&self, file: &Blob) -> anyhow::Result<bool> {
-        let mut data = match self.files.read(&file.sha256, 0).await {
-            Err(BlobError::Absent(_)) => return Ok(false),
-            data => data?,
-        };
-        let mut hasher = Hasher::default();
-        while let Some(part) = data.next().await {
-            hasher.update(part?).await;
+    fn name(&self, form: Form, sha256: &[u8; 32]) -> [u8; 32] {
+        match form {
+            Form::Plain => *sha256,
+            Form::Encrypted => self.cipher.name(sha256),
         }
-        Ok(hasher.finish().await == file.sha256)
+    }
+
+    /// Returns the name and the size that a file has in the target.
+    fn as_stored(&self, form: Form, file: &Blob) -> Blob {
+        let size_bytes = match form {
+            Form::Plain => file.size_bytes,
+            Form::Encrypted => cipher::encrypted_bytes(file.size_bytes),
+        };
+        Blob {
+            sha256: self.name(form, &file.sha256),
+            size_bytes,
+        }
+    }
+
+    async fn stored_sizes(&self) -> anyhow::Result<BTreeMap<[u8; 32], u64>> {
+        let files = self.files.sizes().await?.into_iter();
+        Ok(files
+            .filter_map(|(name, size)| Some((name?, size)))
+            .collect())
+    }
+
+    /// Returns the `files` that are absent in this form or have the wrong size.
+    pub async fn missing(&self, form: Form, mut files: Vec<Blob>) -> anyhow::Result<Vec<Blob>> {
+        let sizes = self.stored_sizes().await?;
+        files.retain(|file| {
+            let stored = self.as_stored(form, file);
+            sizes.get(&stored.sha256) != Some(&stored.size_bytes)
+        });
+        Ok(files)
+    }
+
+    /// Stores a stream as a file, which appears only if its digest is right.
+    pub async fn store(&self, form: Form, file: &Blob, data: Data) -> anyhow::Result<()> {
+        if form == Form::Plain {
+            return copy(&self.files, file, data).await;
+        }
+        let stored = self.as_stored(form, file);
+        let encrypted = self
+            .cipher
+            .encrypt(&hex::encode(stored.sha256), verified(data, file.sha256));
+        let upload = self.files.upload(stored.sha256, stored.size_bytes).await?;
+        fill(upload.with_any_digest(), encrypted).await
+    }
+
+    async fn read_form(&self, form: Form, sha256: &[u8; 32]) -> anyhow::Result<Data> {
+        let name = self.name(form, sha256);
+        let data = self.files.read(&name, 0).await?.err_into().boxed();
+        match form {
+            Form::Plain => Ok(data),
+            Form::Encrypted => self.cipher.decrypt(&hex::encode(name), data).await,
+        }
+    }
+
+    /// Reads a file, in the other form if it exists only in that. The caller checks its digest.
+    pub async fn read(&self, form: Form, sha256: &[u8; 32]) -> anyhow::Result<Data> {
+        match self.read_form(form, sha256).await {
+            Err(error) if matches!(error.downcast_ref(), Some(BlobError::Absent(_))) => {
+                self.read_form(form.other(), sha256).await
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the target's copy of a file, and returns whether it exists and has the right digest.
+    pub async fn is_intact(&self, form: Form, file: &Blob) -> anyhow::Result<bool> {
+        let reading = async {
+            let mut data = verified(self.read_form(form, &file.sha256).await?, file.sha256);
+            while data.try_next().await?.is_some() {}
+            Ok(())
+        };
+        match reading.await {
+            Err(error) if is_lost(&error) => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Removes all but the newest `keep` backups, and then the files that no remaining backup needs.
     pub async fn expire(&self, keep: usize) -> anyhow::Result<()> {
-        let times_ms = self.times_ms().await?;
-        let (expired, kept) = times_ms.split_at(times_ms.len().saturating_sub(keep));
-        for time_ms in expired {
-            self.files.store.delete(&list_path(*time_ms)).await?;
+        let backups = self.backups().await?;
+        let (expired, kept) = backups.split_at(backups.len().saturating_sub(keep));
+        for backup in expired {
+            self.files.store.delete(&backup.path()).await?;
         }
+        let stored = self.stored_sizes().await?;
         let mut needed = BTreeSet::new();
-        for time_ms in kept {
-            let list = self.list(*time_ms).await?;
+        for backup in kept {
+            let list = self.list(*backup).await?;
             for file in list.files.iter().chain([&list.state]) {
-                needed.insert(digest(file)?);
+                // A file that the cluster has lost was not copied again when the form changed.
+                let sha256 = digest(file)?;
+                let names = [backup.form, backup.form.other()].map(|form| self.name(form, &sha256));
+                needed.extend(names.into_iter().find(|name| stored.contains_key(name)));
             }
         }
         self.files
-            .collect(Duration::ZERO, |sha256| needed.contains(sha256))
+            .collect(Duration::ZERO, |name| needed.contains(name))
             .await?;
         Ok(())
     }
 }
 
-#[cfg(test)]
-mod test {
-    use super::*;
-
-    #[test]
-    fn a_target_is_a_plain_path_or_a_bucket() {
-        for (typed, stored) in [
-            ("/srv/backup/", "/srv/backup"),
-            ("/srv//my backup", "/srv/my backup"),
-            ("s3://safe/", "s3://safe"),
-            ("s3://safe/cloud/a.b", "s3://safe/cloud/a.b"),
-        ] {
-            assert_eq!(Location::parse(typed).expect(typed).to_string(), stored);
-        }
-        for typed in [
-            "",
-            "backup",
-            "/srv/../etc",
-            "s3://",
-            "s3://safe/../x",
-            "s3://a?b",
-            "https://x",
-        ] {
-            let error = Location::parse(typed).expect_err(typed);
-            assert!(error.contains("neither an absolute path"), "{error}");
-        }
-    }
+/// Returns whether an error means that a file is absent or damaged, and not that a store has failed.
+pub fn is_lost(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(BlobError::Absent(_) | BlobError::Mismatch(_))
+    )
 }
+
+#[cfg(test)]
+mod test;

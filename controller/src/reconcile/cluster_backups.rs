@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use futures::{StreamExt, TryStreamExt};
 use nube_state::billing::invoice::numbering;
 use nube_state::cluster::backup_schedule::{self, Attempt, ClusterBackupSchedule, Plan};
 use nube_state::storage::{damage, upload};
@@ -16,7 +17,7 @@ use tokio::time::sleep;
 use super::{leading_term, propose, until_deposed};
 use crate::context::{Context, SharedContext};
 use crate::images::blob::BlobError;
-use crate::images::target::{self, List, NoFolder, Target};
+use crate::images::target::{Form, List, Listed, NoFolder, Target};
 use crate::images::unit;
 use crate::setup::backup;
 use crate::{archive, replication};
@@ -93,17 +94,18 @@ async fn back_up(
     term: u64,
 ) -> anyhow::Result<()> {
     let plan = &schedule.plan;
+    let form = Form::of(plan);
     // Once the folder has had a backup, a new one would be made on an empty mount point.
     let target =
         replication::backup_target::open(context, plan, schedule.last_backup_at.is_none())?;
     // This makes room if fewer backups are to be kept now.
-    if target.times_ms().await?.len() > plan.keep as usize {
+    if target.backups().await?.len() > plan.keep as usize {
         target.expire(plan.keep as usize).await?;
     }
     // The first pass may take hours. The state is taken after it, so that it is fresh and little of
     // what it refers to can be deleted before the second pass.
     let early_files = intact_files(&context.views.now());
-    copy_missing(context, &target, early_files).await?;
+    copy_missing(context, &target, form, early_files).await?;
     let state = context.read().await?;
     let files = intact_files(&state);
     // The list also names damaged files, because the target may hold their last good copy.
@@ -111,21 +113,21 @@ async fn back_up(
     let time_ms = state.time.0;
     let encoded = encode(context, State::clone(&state), term).await?;
     drop(state);
-    copy_missing(context, &target, files.clone()).await?;
+    copy_missing(context, &target, form, files.clone()).await?;
     let sample = Vec::from_iter(files.choose_multiple(&mut rand::rng(), SAMPLED_FILES));
     for file in sample {
-        if !target.is_intact(file).await? {
-            copy(context, &target, file).await?;
+        if !target.is_intact(form, file).await? {
+            copy(context, &target, form, file).await?;
         }
     }
     let state_file = archive::blob_of(&encoded);
-    let parts = futures::stream::iter([anyhow::Ok(encoded.into())]);
-    target::copy(&target.files, &state_file, parts).await?;
+    let parts = futures::stream::iter([Ok(encoded.into())]).boxed();
+    target.store(form, &state_file, parts).await?;
     let list = List {
         state: hex::encode(state_file.sha256),
         files: Vec::from_iter(listed_files.iter().map(|file| hex::encode(file.sha256))),
     };
-    target.complete(time_ms, &list).await?;
+    target.complete(Listed { time_ms, form }, &list).await?;
     target.expire(plan.keep as usize).await
 }
 
@@ -160,20 +162,25 @@ async fn encode(context: &Context, state: State, term: u64) -> anyhow::Result<Ve
     encoding.await?.context("encoding the state")
 }
 
-async fn copy_missing(context: &Context, target: &Target, files: Vec<Blob>) -> anyhow::Result<()> {
-    for file in target.files.missing(files).await? {
-        copy(context, target, &file).await?;
+async fn copy_missing(
+    context: &Context,
+    target: &Target,
+    form: Form,
+    files: Vec<Blob>,
+) -> anyhow::Result<()> {
+    for file in target.missing(form, files).await? {
+        copy(context, target, form, &file).await?;
     }
     Ok(())
 }
 
 /// Copies one file to the target. A failure is ignored if the cluster has deleted the file meanwhile.
-async fn copy(context: &Context, target: &Target, file: &Blob) -> anyhow::Result<()> {
+async fn copy(context: &Context, target: &Target, form: Form, file: &Blob) -> anyhow::Result<()> {
     let copying = async {
         let data = replication::read(context, &file.sha256, 0).await;
         let data =
             data.map_err(|error| anyhow!("the cluster cannot read its own file: {error}"))?;
-        target::copy(&target.files, file, data).await
+        target.store(form, file, data.err_into().boxed()).await
     };
     match copying.await {
         Err(_) if !upload::referred(&context.views.now()).contains(&file.sha256) => Ok(()),

@@ -26,6 +26,6 @@ pub fn open(context: &Context, plan: &Plan, may_create: bool) -> anyhow::Result<
             sends_checksums: s3.sends_checksums,
         })
     });
-    let fingerprint = context.secret.fingerprint();
-    Target::open(&location, s3.transpose()?, &fingerprint, may_create)
+    let owner = context.secret.backup_owner();
+    Target::open(&location, s3.transpose()?, &owner, may_create)
 }

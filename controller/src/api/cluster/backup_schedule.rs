@@ -132,7 +132,24 @@ fn plan(
         s3,
         every_s,
         keep,
+        is_encrypted: request
+            .encrypted
+            .unwrap_or(old.is_some_and(|old| old.is_encrypted)),
     })
+}
+
+fn warn_of_plain_backups(old: Option<&Plan>, new: &Plan) {
+    let has_plain_backups = old.is_some_and(|old| old.target == new.target && !old.is_encrypted);
+    if !new.is_encrypted {
+        warning::add(
+            "anyone who can read the target can read the tenants' disks; --encrypt prevents that",
+        );
+    } else if has_plain_backups {
+        warning::add(
+            "all files are copied again, and the earlier backups stay readable until they expire; \
+             `--keep 1` removes them after this backup",
+        );
+    }
 }
 
 async fn warn_of_unit(target: String) {
@@ -170,13 +187,16 @@ impl ClusterBackupService for Service {
             .digest("request", &original.s3_secret_access_key);
         let (permit, change) = mutate::take(request)?;
         // An omitted field keeps its stored value, which must not come from a stale view.
-        self.context.read().await?;
+        let before = self.context.read().await?;
+        let old_plan = backup_schedule::current(&before).map(|schedule| schedule.plan.clone());
+        drop(before);
         let set = |state: &State| {
             let plan = plan(&self.context, state, &original)?;
             Ok(Command::SetClusterBackupSchedule(Some(Box::new(plan))))
         };
         let done = mutate(&self.context, &change, &permit, set).await?;
         if let Some(schedule) = backup_schedule::current(&done.state) {
+            warn_of_plain_backups(old_plan.as_ref(), &schedule.plan);
             warn_of_unit(schedule.plan.target.clone()).await;
         }
         Ok(Response::new(convert::cluster::backup_schedule(

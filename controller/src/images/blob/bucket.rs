@@ -193,8 +193,6 @@ mod test {
         let rest: Vec<Bytes> = rest.try_collect().await.expect("read");
         assert!(rest.concat() == data[7 << 20..], "other bytes");
 
-        // Ages count in whole seconds.
-        tokio::time::sleep(Duration::from_secs(2)).await;
         let collect = async |referred| blobs.collect(Duration::ZERO, |_| referred).await;
         assert_eq!(collect(true).await.expect("collected"), 0);
         assert_eq!(collect(false).await.expect("collected"), 1);

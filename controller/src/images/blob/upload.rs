@@ -17,7 +17,8 @@ pub struct Upload {
     writer: WriteMultipart,
     /// At most this many parts are being written at a time.
     at_once: usize,
-    hasher: Hasher,
+    /// This is `None` if the file's name is not its digest.
+    hasher: Option<Hasher>,
     sha256: [u8; 32],
     size: u64,
     received_bytes: u64,
@@ -35,11 +36,19 @@ impl Upload {
             volume,
             writer,
             at_once,
-            hasher: Hasher::default(),
+            hasher: Some(Hasher::default()),
             sha256: file.sha256,
             size: file.size_bytes,
             received_bytes: 0,
             synced_bytes: 0,
+        }
+    }
+
+    /// Checks only the size, for an encrypted file whose contents the caller has checked.
+    pub(in crate::images) fn with_any_digest(self) -> Self {
+        Self {
+            hasher: None,
+            ..self
         }
     }
 
@@ -54,7 +63,9 @@ impl Upload {
         if let Some(volume) = &self.volume {
             volume.check(0)?;
         }
-        self.hasher.update(data.clone()).await;
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(data.clone()).await;
+        }
         // This wait limits the memory that a fast sender can fill.
         self.writer.wait_for_capacity(self.at_once).await?;
         self.writer.put(data);
@@ -75,7 +86,10 @@ impl Upload {
 
     /// Checks size and digest, and only then makes the file visible.
     pub async fn finish(self) -> Result<(), BlobError> {
-        let digest = self.hasher.finish().await;
+        let digest = match self.hasher {
+            Some(hasher) => hasher.finish().await,
+            None => self.sha256,
+        };
         let fault = if self.received_bytes != self.size {
             Some(format!(
                 "{} bytes instead of the {} announced",

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use futures::StreamExt;
 use nube_os::s3::Credentials;
+use nube_state::State;
 use nube_state::storage::upload;
-use nube_state::{Blob, State};
 
 use crate::auth::secret::Secret;
 use crate::config::{self, Config};
-use crate::images::blob::{BlobError, Blobs};
-use crate::images::target::{self, Location, S3, Target};
+use crate::images::blob::Blobs;
+use crate::images::target::{self, Form, Listed, Location, S3, Target};
 use crate::setup::backup::{self, Backup};
 
 // No doc comment: clap would show it instead of the command's help.
@@ -36,7 +36,7 @@ pub struct TargetArgs {
 pub struct Source {
     pub backup: Backup,
     /// This is `None` for a backup file, which contains no image files.
-    pub target: Option<Target>,
+    pub target: Option<(Target, Form)>,
 }
 
 impl Source {
@@ -77,33 +77,37 @@ impl Source {
                 sends_checksums: false,
             })
         });
-        let target = Target::open(location, s3.transpose()?, &secret.fingerprint(), false)?;
-        let times_ms = target.times_ms().await?;
-        let oldest_ms = times_ms
+        let target = Target::open(location, s3.transpose()?, &secret.backup_owner(), false)?;
+        let backups = target.backups().await?;
+        let oldest = backups
             .first()
             .context("it has no backup of the cluster with this secret")?;
-        let describe = |time_ms: &u64| nube_billing::rfc3339(nube_types::TimestampMs(*time_ms));
-        let chosen_ms = times_ms
-            .iter()
-            .rfind(|time_ms| args.not_after_ms.is_none_or(|limit| **time_ms <= limit));
-        let chosen_ms = chosen_ms
-            .with_context(|| format!("its oldest backup is of {}", describe(oldest_ms)))?;
-        let backup = download(&target, *chosen_ms).await.with_context(|| {
+        let describe =
+            |backup: &Listed| nube_billing::rfc3339(nube_types::TimestampMs(backup.time_ms));
+        let chosen = backups.iter().rfind(|backup| {
+            args.not_after_ms
+                .is_none_or(|limit| backup.time_ms <= limit)
+        });
+        let chosen =
+            chosen.with_context(|| format!("its oldest backup is of {}", describe(oldest)))?;
+        let backup = download(&target, *chosen).await.with_context(|| {
             format!(
                 "the backup of {} (--before takes an earlier one)",
-                describe(chosen_ms)
+                describe(chosen)
             )
         })?;
         Ok(Self {
             backup,
-            target: Some(target),
+            target: Some((target, chosen.form)),
         })
     }
 }
 
-async fn download(target: &Target, time_ms: u64) -> anyhow::Result<Backup> {
-    let list = target.list(time_ms).await?;
-    let mut data = target.files.read(&target::digest(&list.state)?, 0).await?;
+async fn download(target: &Target, backup: Listed) -> anyhow::Result<Backup> {
+    let list = target.list(backup).await?;
+    let mut data = target
+        .read(backup.form, &target::digest(&list.state)?)
+        .await?;
     let mut file = tempfile::NamedTempFile::new()?;
     while let Some(part) = data.next().await {
         file.write_all(&part?)?;
@@ -113,7 +117,11 @@ async fn download(target: &Target, time_ms: u64) -> anyhow::Result<Backup> {
 
 /// Copies the state's files that a new controller lacks. Returns the number of those that are missing
 /// or damaged in the target, which the cluster then marks.
-pub async fn copy_files(target: &Target, state: &State, config: &Config) -> anyhow::Result<usize> {
+pub async fn copy_files(
+    (target, form): &(Target, Form),
+    state: &State,
+    config: &Config,
+) -> anyhow::Result<usize> {
     let store = Blobs::open(config)?;
     let missing = store.missing(upload::stored(state)).await?;
     let mut left_bytes: u64 = missing.iter().map(|file| file.size_bytes).sum();
@@ -121,21 +129,12 @@ pub async fn copy_files(target: &Target, state: &State, config: &Config) -> anyh
     for file in &missing {
         eprintln!("copying files: {} MiB left", left_bytes.div_ceil(1 << 20));
         left_bytes -= file.size_bytes;
-        match copy(target, &store, file).await {
-            Err(error)
-                if matches!(
-                    error.downcast_ref(),
-                    Some(BlobError::Absent(_) | BlobError::Mismatch(_))
-                ) =>
-            {
-                lost += 1
-            }
+        let copying =
+            async { target::copy(&store, file, target.read(*form, &file.sha256).await?).await };
+        match copying.await {
+            Err(error) if target::is_lost(&error) => lost += 1,
             copied => copied?,
         }
     }
     Ok(lost)
-}
-
-async fn copy(target: &Target, store: &Blobs, file: &Blob) -> anyhow::Result<()> {
-    target::copy(store, file, target.files.read(&file.sha256, 0).await?).await
 }

@@ -34,6 +34,7 @@ pub fn backup_schedule(state: &State) -> v1::ClusterBackupSchedule {
         s3_region: super::id_or_empty(plan.s3.as_ref().map(|s3| &s3.region)),
         every_seconds: plan.every_s,
         keep: plan.keep,
+        encrypted: plan.is_encrypted,
         paused: schedule.is_paused(state),
         last_backup_at_ms: schedule.last_backup_at.map_or(0, |at| at.0),
         last_attempt_at_ms: attempt.map_or(0, |attempt| attempt.started_at.0),

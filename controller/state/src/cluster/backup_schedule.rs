@@ -26,6 +26,9 @@ pub struct Plan {
     pub every_s: u64,
     #[n(3)]
     pub keep: u32,
+    /// New backups are encrypted at the target.
+    #[cbor(n(4), skip_if = "std::ops::Not::not")]
+    pub is_encrypted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

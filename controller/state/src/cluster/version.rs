@@ -189,7 +189,7 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         }
         Command::UpdateInstance(update) => update.stop_timeout_s.is_some(),
         Command::SetClusterBackupSchedule(Some(plan)) => {
-            plan.s3.as_ref().is_some_and(|s3| s3.sends_checksums)
+            plan.is_encrypted || plan.s3.as_ref().is_some_and(|s3| s3.sends_checksums)
         }
         _ => false,
     }

@@ -233,6 +233,7 @@ fn record_backup(cloud: &mut Cloud, problem: &str) {
 
 fn schedule_backups(cloud: &mut Cloud) {
     let plan = Plan {
+        is_encrypted: false,
         target: "/backups".to_owned(),
         s3: None,
         every_s: 3600,

@@ -63,6 +63,7 @@ fn reopen_host(random: &mut StdRng, state: &State) -> Option<Command> {
 
 fn back_up(random: &mut StdRng, state: &State) -> Command {
     let plan = Plan {
+        is_encrypted: false,
         target: "/backups".to_owned(),
         s3: None,
         every_s: 300,

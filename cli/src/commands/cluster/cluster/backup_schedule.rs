@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl cluster backup-schedule set /var/lib/nube/backups --every 1d --keep 14
-  cloudctl cluster backup-schedule set s3://backups/nube --s3-endpoint https://s3.example.com")]
+  cloudctl cluster backup-schedule set s3://backups/nube --encrypt --s3-endpoint https://s3.example.com")]
 pub struct BackupSchedule {
     #[command(subcommand)]
     verb: Option<Verb>,
@@ -55,6 +55,9 @@ struct Set {
     /// The number of backups to keep, 1 to 1000. [default: 28]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// Encrypt the backups at the target. `cluster.secret` still suffices for a restore.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    encrypt: Option<bool>,
     /// Send a checksum with each upload, as a bucket with Object Lock demands.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     s3_checksums: Option<bool>,
@@ -100,6 +103,7 @@ async fn set(client: &Client, args: Set) -> Result<ClusterBackupSchedule> {
         every_seconds: args.every.unwrap_or_default(),
         keep: args.keep.unwrap_or_default(),
         s3_checksums: args.s3_checksums,
+        encrypted: args.encrypt,
         ..Default::default()
     };
     if bucket.s3_credentials.is_some() || !request.s3_endpoint.is_empty() {

@@ -26,6 +26,7 @@ impl View for ClusterBackupSchedule {
             .with("region", &self.s3_region)
             .with("every", interval(self.every_seconds))
             .with("keeps", plural(self.keep as usize, "backup"))
+            .with("encrypted", if self.encrypted { "yes" } else { "no" })
             .with_if(self.paused, "state", "paused since the restore")
             .with("newest", newest)
             .with("problem", &self.problem)

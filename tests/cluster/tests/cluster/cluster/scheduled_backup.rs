@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
-use nube_harness::{Cloud, Size};
+use nube_harness::{Cloud, Size, shell};
 use tokio::runtime::Runtime;
 
 use crate::changes::{await_version, ctl, json, refused_for};
@@ -16,13 +17,26 @@ const SIZE: Size = Size {
 };
 const TARGET: &str = "s3://safe/nube";
 
+/// Looks for the backup's name, which is in the state, and for files that are named by their digest.
+fn has_readable_files(server: &Path) -> Result<bool> {
+    let files = format!("find {}/safe -type f", server.display());
+    let with_name = shell(&format!("{files} -exec grep -lF nightly {{}} ';'"))?;
+    let digests = shell(&format!("{files} -exec sha256sum {{}} +"))?;
+    let is_named_by_digest = digests.lines().any(|line| line.ends_with(&line[..64]));
+    ensure!(
+        with_name.is_empty() != is_named_by_digest,
+        "only a part is encrypted: {digests}"
+    );
+    Ok(is_named_by_digest)
+}
+
 #[test]
 #[ignore = "suite cluster"]
 fn one_command_restores_the_cluster_from_its_bucket_and_a_disk_backup_boots() -> Result<()> {
     let runtime = Runtime::new()?;
     let old = &Cloud::up(SIZE)?;
     let new = &Cloud::empty(SIZE)?;
-    await_version(old, 3)?;
+    await_version(old, 4)?;
     let server = new.scratch().join("s3");
     fs::create_dir_all(server.join("safe"))?;
     let key = new.scratch().join("key.toml");
@@ -47,6 +61,9 @@ fn one_command_restores_the_cluster_from_its_bucket_and_a_disk_backup_boots() ->
     refused_for(old, &set, 1, "the backup failed")?;
     write_key("a secret")?;
     ctl(old, &set)?;
+    assert!(has_readable_files(&server)?);
+    ctl(old, "cluster backup-schedule set --encrypt --keep 1")?;
+    assert!(!has_readable_files(&server)?);
     let secret = new.scratch().join("cluster.secret");
     fs::copy(old.dir().join("controller-1/cluster.secret"), &secret)?;
     old.purge()?;

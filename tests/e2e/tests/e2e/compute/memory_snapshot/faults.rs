@@ -63,7 +63,7 @@ fn frames_from_guest(id: &str) -> Result<u64> {
     let tap = format!("t{}", &id["i-00".len()..]);
     let read = format!("cat /sys/class/net/{tap}/statistics/rx_packets");
     let script = format!(
-        "for net in /run/netns/nb*; do ip netns exec ${{net##*/}} {read} 2>/dev/null; done; true"
+        "for net in /run/netns/nb*; do ip netns exec ${{net##*/}} {read} 2>/dev/null || true; done"
     );
     Ok(shell(&script)?.trim().parse()?)
 }

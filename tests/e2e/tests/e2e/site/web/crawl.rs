@@ -15,7 +15,8 @@ use super::{ctl, log_in, wait_until_live};
 const MARKUP: &str = "\"'><marquee>injected</marquee>";
 /// The other project, and part of the name of each of its resources.
 const OTHER: &str = "zebra";
-const OPERATOR_PAGES: [&str; 9] = [
+const OPERATOR_PAGES: [&str; 10] = [
+    "/cluster-backups",
     "/customers",
     "/invoices",
     "/all-instances",
