@@ -4,6 +4,7 @@
 pub mod devices;
 pub mod fleet;
 pub mod lessons;
+pub mod shutdown;
 
 use std::collections::BTreeMap;
 

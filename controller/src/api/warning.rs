@@ -164,7 +164,10 @@ pub fn review_registered_image(_: &v1::RegisterImageRequest, applied: &Applied<'
 /// is the word for the result, such as `clone`.
 fn review_copy(applied: &Applied<'_>, source: &str, image: ImageId, copy: &str) {
     review_source(applied, source, copy);
-    if let Some(image) = applied.state.images.get(&image) {
+    // With its memory, a disk needs no clean state.
+    if let Some(image) = applied.state.images.get(&image)
+        && image.spec.memory.is_none()
+    {
         if_crash_consistent(image.spec.disk_use);
     }
 }

@@ -248,9 +248,11 @@ pub fn check_change(
         .iter()
         .partition(|(parent, _)| *parent == project);
     let mut names = Vec::from_iter(own.iter().map(|(_, name)| format!("`{name}`")));
-    names.extend((!others.is_empty()).then(|| format!("{} of other projects", others.len())));
+    names.extend(
+        (!others.is_empty()).then(|| format!("{} of other projects' classes", others.len())),
+    );
     Err(status::no_capacity(format!(
-        "the hosts would lack room for {} at {}, when these classes meet or prepare to: {}; {advice}",
+        "the hosts would lack room for {} at {}, during the lesson or lead time of {}; {advice}",
         nube_present::text::plural(shortfall.servers as usize, "server"),
         nube_present::text::time(shortfall.at.0),
         names.join(", ")

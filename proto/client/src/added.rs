@@ -18,8 +18,19 @@ pub fn field(path: &str, request: &[u8]) -> Option<Field> {
     rpc::added_field(method, request).or_else(|| match method {
         "PreviewImage" => image_field(v1::PreviewImageRequest::decode(request).ok()?.image?),
         "RegisterImage" => image_field(v1::RegisterImageRequest::decode(request).ok()?.image?),
+        "StartCopy" => copy_field(v1::StartCopyRequest::decode(request).ok()?.work?),
         _ => None,
     })
+}
+
+fn copy_field(work: v1::start_copy_request::Work) -> Option<Field> {
+    use v1::start_copy_request::Work;
+    match work {
+        Work::Clone(inner) => rpc::added_field("CloneInstance", &inner.encode_to_vec()),
+        Work::Snapshot(inner) => rpc::added_field("CreateSnapshot", &inner.encode_to_vec()),
+        Work::Restore(inner) => rpc::added_field("RestoreSnapshot", &inner.encode_to_vec()),
+        Work::Image(inner) => rpc::added_field("CreateImage", &inner.encode_to_vec()),
+    }
 }
 
 /// Returns an image's field that has a new value. Being set is not enough, because an import also

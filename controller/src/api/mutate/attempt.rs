@@ -10,7 +10,7 @@ use crate::api::billing::quote;
 use crate::api::label;
 use crate::auth::Permit;
 use crate::context::Context;
-use crate::placement::lessons;
+use crate::placement::{lessons, shutdown};
 use crate::replica::propose;
 use crate::wire::{field, status};
 
@@ -169,7 +169,8 @@ impl Attempt<'_> {
         let command =
             (self.command)(state).and_then(|command| self.unless_suspended(state, command));
         let command = command.and_then(|command| {
-            lessons::check(state, self.permit.project, &command).map(|()| command)
+            lessons::check(state, self.permit.project, &command)?;
+            shutdown::check(state, &command).map(|()| command)
         });
         let command =
             command.inspect(|command| crate::api::warning::if_revocation_waits(state, command));

@@ -18,8 +18,8 @@ use tonic::Status;
 use crate::agents::desired;
 use crate::api::compute::stream;
 use crate::api::mutate::{Change, Done, mutate};
-use crate::api::resolve;
 use crate::api::storage::image::create;
+use crate::api::{resolve, warning};
 use crate::auth::Permit;
 use crate::context::SharedContext;
 use crate::placement;
@@ -51,7 +51,7 @@ fn target<'a>(state: &'a State, snapshot: &Snapshot) -> Result<(&'a Instance, &'
     let saved_lab = snapshot.lab.and_then(|id| state.labs.get(&id));
     let next_step = match (saved_lab, &image.spec.memory) {
         (Some(lab), _) => format!(
-            "`cloudctl lab reset {}` launches a new lab from it",
+            "`cloudctl lab reset {}` launches a lab from it, and resets that one later",
             lab.name
         ),
         (None, Some(_)) => format!(
@@ -82,6 +82,15 @@ fn command(
         let (instance, image) = target(state, snapshot)?;
         if snapshot.lab.is_none() && image.spec.memory.is_none() {
             return Ok(Command::RestoreSnapshot(project, snapshot.id));
+        }
+        if !request.boot
+            && image.spec.memory.is_some()
+            && instance.disk.0 << 20 > image.spec.virtual_size_bytes
+        {
+            warning::add(format!(
+                "the disk of `{}` has grown since the snapshot, and its guest sees the new size after a reboot",
+                instance.name
+            ));
         }
         let new_host = recovery::is_lost(state, instance)
             .then(|| choose_host(state, &resume, snapshot))

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use nube_harness::{Cloud, Size, shell};
+use nube_harness::{Cloud, Cloudctl, Size, shell};
 use tokio::runtime::Runtime;
 
 use crate::changes::{await_version, ctl, json, refused_for};
@@ -81,6 +81,11 @@ fn one_command_restores_the_cluster_from_its_bucket_and_a_disk_backup_boots() ->
     )?;
     assert_eq!(json(new, &restore)?["lost_files"], 0);
     new.start()?;
+    new.until("the host has joined again", || {
+        let node = json(new, "node show node-1")?;
+        ensure!(node["state"] == "NODE_STATE_READY", "{node}");
+        Ok(())
+    })?;
     assert_eq!(json(new, "cluster backup-schedule")?["paused"], true);
     ctl(new, "ssh-key generate again")?;
     ctl(new, "backup restore nightly disk")?;

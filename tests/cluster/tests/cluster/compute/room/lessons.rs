@@ -197,7 +197,9 @@ fn a_server_that_lessons_would_shut_out_is_refused_or_warned_of() -> Result<()> 
         EXHAUSTED,
         "could never start",
     )?;
-    ctl(cloud, "resize guest --type n1.micro")?;
+    let size = "--vcpus 1 --memory 512M --disk 10G --price 0.01 --release-memory";
+    ctl(cloud, &format!("type create larger {size}"))?;
+    ctl(cloud, "resize guest --type larger")?;
 
     let removal = cloud.try_ctl(&["--project=school", "class", "hours", "db", "--remove"])?;
     ensure!(
