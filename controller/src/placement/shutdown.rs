@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::wire::status;
 
-fn cannot_wake(state: &State, instance: &Instance) -> bool {
+pub fn cannot_wake(state: &State, instance: &Instance) -> bool {
     let own_host = state.nodes.get(&instance.node);
     instance.desired == DesiredState::Running
         && instance.sleeps_without_room()

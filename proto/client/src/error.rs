@@ -285,8 +285,8 @@ fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
     let by_reason = match reason {
         "REQUEST_ID_REUSED" => "this --request-id was used for another request: generate a new one",
         "NO_CAPACITY" => {
-            "see the capacity of each host with `cloudctl node list`, and smaller types with \
-             `cloudctl type list`"
+            "see smaller types with `cloudctl type list`; an operator sees the capacity of each host \
+             with `cloudctl node list`"
         }
         "QUOTA_EXCEEDED" => "`cloudctl project quota` shows what is used, and how much is left",
         "STORAGE_FULL" => {

@@ -8,6 +8,15 @@ use crate::text::plural;
 pub fn fitting(placement: &PlacementExplanation) -> String {
     let fit = placement.hosts_fitting;
     let total = placement.hosts_total;
+    // Tenants are not told how many hosts there are.
+    if total == 0 {
+        return if chosen(placement).is_some() {
+            "it fits"
+        } else {
+            "no host fits"
+        }
+        .to_owned();
+    }
     if fit == 0 {
         return format!("none of {} fits", plural(total as usize, "host"));
     }

@@ -54,8 +54,8 @@ const PHRASES: &[(&str, &str)] = &[
         "Images and Snapshots",
     ),
     (
-        "see the capacity of each host with `cloudctl *type list`",
-        "try a smaller type",
+        "see smaller types with `cloudctl *node list`",
+        "try a smaller type, or ask the operator for more room",
     ),
     (
         "see what uses it with `cloudctl list -o wide`,",

@@ -135,7 +135,8 @@ pub fn rebuild(
         _ => Some(launch::image(state, project, &as_launch)?),
     };
     let image = image.ok_or_else(|| status::not_found(Kind::Instance, &request.instance))?;
-    if request.image.is_empty() && image.spec.clones_of.is_some() {
+    // An instance that has failed to resume has no other disk than the image's.
+    if request.image.is_empty() && image.spec.clones_of.is_some() && !instance.resumes_memory {
         let rule = "required, because the disk comes from a snapshot or a clone";
         return Err(status::invalid("image", rule));
     }

@@ -67,6 +67,15 @@ pub struct Room {
     pub is_vacating: bool,
 }
 
+impl Room {
+    pub(crate) fn lose_with_host(&mut self) {
+        self.is_held = false;
+        self.is_vacating = false;
+        self.devices.clear();
+        self.stops_at = None;
+    }
+}
+
 /// The vCPUs, the memory and the disk space that something takes on a host.
 pub type Size = (u32, Mib, Mib);
 

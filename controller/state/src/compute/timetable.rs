@@ -344,10 +344,12 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
         let Some(instance) = state.instances.get(&id).cloned() else {
             continue;
         };
-        // A limit or an end has told the project already why its instances do not run.
-        if !budget::is_halted(state, instance.project)
-            && let Err(refusal) = apply_period(state, &instance, period)
-        {
+        if budget::is_halted(state, instance.project) {
+            // A limit or an end has told the project why. When it is lifted, the period decides.
+            if instance.is_held_asleep() && !halts {
+                sleep::hold::set_awake_afterwards(state, instance, period.is_open);
+            }
+        } else if let Err(refusal) = apply_period(state, &instance, period) {
             let name = format!("timetable of {}", instance.name);
             problem::record_incident(state, instance.project, name, refusal.to_string());
         }

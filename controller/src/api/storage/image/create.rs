@@ -124,6 +124,14 @@ pub(in crate::api) struct Source {
 impl Source {
     pub fn check(state: &State, instance: Instance, incremental: bool) -> Result<Self, Status> {
         let image = check(state, &instance)?;
+        if crate::placement::shutdown::cannot_wake(state, &instance) {
+            let name = &instance.name;
+            let text = format!(
+                "`{name}` sleeps, and its host has no room to wake it for the copy; try again once \
+                 `cloudctl wake {name}` has succeeded, or take a backup, which needs no room"
+            );
+            return Err(status::precondition("CONFLICT", text));
+        }
         // A VM's root volume has all of the image's data, so it has no layer to copy.
         let is_flat = !image.is_for_containers() && volume::root_of(state, instance.id).is_some();
         let is_layer = incremental

@@ -168,6 +168,22 @@ async fn fetch(
     }
 }
 
+fn check_host_answers(state: &State, instance: &Instance) -> Result<(), Status> {
+    if state
+        .nodes
+        .get(&instance.node)
+        .is_none_or(|host| host.reachable)
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "the host of `{}` does not answer; try again when it is back, or when the operator has given it \
+         up with `cloudctl node recover`",
+        instance.name
+    );
+    Err(status::precondition("CONFLICT", text))
+}
+
 pub async fn restore(
     context: &SharedContext,
     permit: &Permit,
@@ -192,6 +208,7 @@ pub async fn restore(
         let is_recovery =
             matches!(planned, Command::ResumeSnapshots(_)) && recovery::is_lost(&state, instance);
         if !is_recovery {
+            check_host_answers(&state, instance)?;
             let context = Arc::clone(context);
             fetches.push(fetch(
                 context,

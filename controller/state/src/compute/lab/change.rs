@@ -5,6 +5,7 @@ use nube_types::limits::{LABS_PER_PROJECT_MAX, SERVERS_PER_LAB_MAX};
 use nube_types::{InstanceId, LabId, Name, NetworkId, ProjectId, SegmentId, TimestampMs};
 
 use super::{Definition, Lab, Link, Member, Server, aside, together};
+use crate::billing::budget;
 use crate::cluster::event::Note;
 use crate::command::{
     ChangeInstance, CreateNetwork, LaunchInstances, PowerAction, RebuildInstance,
@@ -16,7 +17,7 @@ use crate::identity::{child, project};
 use crate::network::segment::wiring::{self, Interface, Wiring};
 use crate::network::{network, segment};
 use crate::storage::snapshot::memory;
-use crate::{Instance, Kind, Outcome, Refusal, State, resource};
+use crate::{DesiredState, Instance, Kind, Outcome, Refusal, State, resource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeLab {
@@ -311,8 +312,32 @@ fn wire(state: &mut State, lab: &Lab, server: &Name, id: InstanceId) -> Result<(
             saved.check_copyable()?;
         }
         memory::arm(state, id)?;
+        rejoin_running_lab(state, lab, id)?;
     }
     Ok(())
+}
+
+/// Starts a stopped server that is about to resume, because the memory of its neighbours expects it.
+fn rejoin_running_lab(state: &mut State, lab: &Lab, id: InstanceId) -> Result<(), Refusal> {
+    let instance: &Instance = resource::get(state, &id)?;
+    let is_left_behind = instance.resumes_memory && instance.desired == DesiredState::Stopped;
+    let members = super::members(state, lab.id);
+    let is_lab_running = members
+        .iter()
+        .any(|(_, member)| member.desired == DesiredState::Running);
+    let may_run =
+        !budget::is_halted(state, lab.project) && budget::admit(state, lab.project).is_ok();
+    if !(is_left_behind && is_lab_running && may_run) {
+        return Ok(());
+    }
+    let start = ChangeInstance {
+        project: lab.project,
+        instance: id,
+        action: PowerAction::Start,
+        force: false,
+        by_name: false,
+    };
+    power::change(state, &start).map(drop)
 }
 
 /// Gives the instance the server's interfaces, all plugged in, and makes their missing segments.

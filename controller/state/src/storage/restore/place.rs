@@ -64,6 +64,12 @@ impl Plan<'_> {
     /// Returns what a new host must have free: vCPUs, memory, and disk space including the image.
     pub fn size(&self, state: &State) -> (u32, Mib, Mib) {
         let (vcpus, memory, own_disk) = self.instance.size_on_host();
+        // One that releases its room waits for it in the queue, like after a launch.
+        let (vcpus, memory) = if self.instance.room.is_some() {
+            (0, Mib(0))
+        } else {
+            (vcpus, memory)
+        };
         let other_sizes = self
             .remaining_volumes()
             .map(Volume::local_size)
@@ -321,6 +327,9 @@ fn recover(
     }
     rebuild::start_placement(state, &mut instance)?;
     instance.force = false;
+    if let Some(room) = &mut instance.room {
+        room.lose_with_host();
+    }
     if budget::is_halted(state, instance.project) {
         instance.desired = DesiredState::Stopped;
     }

@@ -1,12 +1,16 @@
 //! Timetables, and what is billed outside a class's hours.
 
+use nube_billing::Nanos;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::timetable::Owner;
+use nube_state::identity::child::UpdateChild;
+use nube_state::identity::child::limits::Limits;
 use nube_state::{Command, DesiredState, HostFailurePolicy};
 use nube_types::{InstanceId, OperationId};
 
 use super::{DAY_MS, HOUR_MS, class_owner, period, set_hours, term, week};
+use crate::fixture::class::{QUOTA, limits};
 use crate::fixture::{self, PROJECT, at_ms};
 use crate::storage::restore::cloud::new_launch;
 use crate::storage::restore::{HOME, MINUTE_MS, VM};
@@ -106,4 +110,36 @@ fn a_lesson_that_ends_or_begins_during_a_collection_takes_effect_after_it() {
             })
         );
     }
+}
+
+#[test]
+fn a_server_that_sleeps_at_its_limit_joins_the_lesson_when_the_limit_is_raised() {
+    let limit = |nanos| {
+        let limits = Limits {
+            spending: Some(Nanos(nanos)),
+            sleeps_at_limit: true,
+            ..limits()
+        };
+        Command::UpdateChild(Box::new(UpdateChild {
+            project: PROJECT,
+            quota: QUOTA,
+            limits,
+        }))
+    };
+    let mut cloud = term();
+    cloud.done(Command::SetTimetable(
+        class_owner(),
+        Some((week(false), period(false, HOUR_MS))),
+    ));
+    cloud.lead(MINUTE_MS);
+    cloud.done(Command::RequestSleep(PROJECT, VM, Request::Sleep));
+    cloud.report_sleep(true);
+    cloud.done(limit(1));
+    cloud.lead(HOUR_MS - MINUTE_MS);
+    assert!(cloud.instance(VM).is_held_asleep());
+    cloud.done(advance(class_owner(), HOUR_MS, true, 2 * HOUR_MS));
+    cloud.done(limit(1_000_000_000_000));
+    cloud.lead(1);
+    let request = cloud.instance(VM).sleep.as_ref().map(|sleep| sleep.request);
+    assert_eq!(request, Some(Request::Wake));
 }

@@ -3,13 +3,14 @@
 use nube_state::command::{LaunchInstances, LaunchOptions, PowerAction};
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::room::grant::{self, Sacrifice};
+use nube_state::storage::backup::Origin;
 use nube_state::{Command, InstanceState, Reason};
 
 use super::{Cloud, FIRST, RUNNING_MIB, SECOND, THIRD, furnished};
 use crate::class::{DAY_MS, HOUR_MS, class_owner, period, set_hours, week};
 use crate::fixture::room::{self, CONTAINER, ORDINARY, WHOLE, WHOLE_MIB, vacate};
 use crate::fixture::{OTHER, PROJECT, at_ms};
-use crate::storage::restore::HOME;
+use crate::storage::restore::{HOME, MINUTE_MS, SPARE};
 
 /// [`PROJECT`] is a student's, whose class has a lesson for the next hour.
 fn in_lesson() -> Cloud {
@@ -166,4 +167,27 @@ fn neither_an_ordinary_vm_nor_one_in_its_lesson_gives_way() {
         cloud.done(vacate(FIRST));
         assert_eq!((sacrifice(&cloud), cloud.instance(FIRST)), (None, &before));
     }
+}
+
+#[test]
+fn a_server_that_is_lost_in_its_lesson_is_restored_to_a_full_host_and_waits_there() {
+    let mut cloud = in_lesson();
+    cloud.run_on_home(PROJECT, FIRST, ORDINARY);
+    cloud.back_up(Origin::Instance(FIRST));
+    cloud.done(Command::LaunchInstances(room::launch(
+        OTHER, SECOND, WHOLE, SPARE,
+    )));
+    cloud.settle();
+    cloud.grant(SECOND, SPARE);
+    cloud.settle();
+    cloud.silence(HOME);
+    cloud.pass(3 * MINUTE_MS);
+    cloud.recover(HOME, false);
+    cloud.begin(cloud.restore_of(FIRST).expect("a restore"), SPARE);
+    cloud.settle();
+    assert_eq!(cloud.instance(FIRST).node, SPARE);
+    assert_eq!(
+        (cloud.memory_used_mib(SPARE), cloud.waiting()),
+        (RUNNING_MIB, vec![FIRST])
+    );
 }

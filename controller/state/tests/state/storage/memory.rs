@@ -1,11 +1,11 @@
 //! A snapshot's memory is resumed once, with the disk of its instant, or not at all.
 
 use nube_state::cluster::version;
-use nube_state::command::RebuildInstance;
+use nube_state::command::{PowerAction, RebuildInstance};
 use nube_state::compute::lab::change::LabEdit;
 use nube_state::storage::snapshot::memory;
 use nube_state::storage::volume::Backend;
-use nube_state::{Command, HostFailurePolicy};
+use nube_state::{Command, DesiredState, HostFailurePolicy};
 use nube_types::{ImageId, InstanceId, LabId, NodeId, SnapshotId, VolumeId};
 
 use super::restore::cloud::Cloud;
@@ -183,4 +183,28 @@ fn a_lab_is_restored_whole_or_not_at_all_and_its_snapshot_is_deleted_whole() {
     cloud.settle();
     cloud.done(Command::DeleteLabSnapshot(PROJECT, exercise));
     assert!(cloud.state().snapshots.is_empty() && cloud.state().labs.is_empty());
+}
+
+#[test]
+fn a_reset_to_a_running_lab_starts_a_stopped_server_only_beside_running_ones() {
+    for (stopped, desired) in [
+        (&[PC][..], DesiredState::Running),
+        (&[PC, ROUTER], DesiredState::Stopped),
+    ] {
+        let mut cloud = capable_cloud();
+        cloud.done(lab::up(lab::whole(HOME)));
+        cloud.settle();
+        let exercise = LabId(2 << 32);
+        cloud.done(save_lab(cloud.state(), LAB, exercise));
+        for id in stopped {
+            cloud.done(fixture::action(*id, PowerAction::Stop, false));
+        }
+        cloud.settle();
+        let saved_lab = cloud.state().labs.get(&exercise).expect("the saved lab");
+        let mut reset = lab::reset(saved_lab.own_definition.clone(), &[PC]);
+        reset.resets[0].image = ImageId(PC.0);
+        cloud.done(lab::up(reset));
+        assert!(will_resume(&cloud, PC));
+        assert_eq!(cloud.instance(PC).desired, desired);
+    }
 }

@@ -81,10 +81,8 @@ fn one_command_restores_the_cluster_from_its_bucket_and_a_disk_backup_boots() ->
     )?;
     assert_eq!(json(new, &restore)?["lost_files"], 0);
     new.start()?;
-    new.until("the host has joined again", || {
-        let node = json(new, "node show node-1")?;
-        ensure!(node["state"] == "NODE_STATE_READY", "{node}");
-        Ok(())
+    new.until("the empty host gets its disks back", || {
+        ctl(new, "node recover node-1 --yes")
     })?;
     assert_eq!(json(new, "cluster backup-schedule")?["paused"], true);
     ctl(new, "ssh-key generate again")?;

@@ -196,9 +196,11 @@ pub fn resume_memory(world: &mut World) -> Result<Played> {
     // The model restores other snapshots onto any type, which memory does not allow.
     world.ok(&format!("snapshot delete {name}"))?;
     world.model.snapshots.remove(&name);
-    world.changed(&guest.id)?;
+    let restored = world.changed(&guest.id)?;
+    if !world.has_room(true) {
+        return Ok(restored);
+    }
 
-    or_skip!(world.has_room(true).then_some(()));
     let copy = world.fresh("guest-");
     world.ok(&format!(
         "clone {} {copy} --memory --wait running",

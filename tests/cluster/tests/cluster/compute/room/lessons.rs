@@ -198,8 +198,8 @@ fn a_server_that_lessons_would_shut_out_is_refused_or_warned_of() -> Result<()> 
         "could never start",
     )?;
     let size = "--vcpus 1 --memory 512M --disk 10G --price 0.01 --release-memory";
-    ctl(cloud, &format!("type create larger {size}"))?;
-    ctl(cloud, "resize guest --type larger")?;
+    ctl(cloud, &format!("type create s1.larger {size}"))?;
+    ctl(cloud, "resize guest --type s1.larger")?;
 
     let removal = cloud.try_ctl(&["--project=school", "class", "hours", "db", "--remove"])?;
     ensure!(

@@ -75,6 +75,7 @@ fn a_vm_wakes_and_starts_where_there_is_room_or_waits_for_it() -> Result<()> {
         "it waits for 128 MiB of memory, and is next",
     )?;
     refuses(cloud, "stop vm", "no room to wake it for a clean shutdown")?;
+    refuses(cloud, "clone vm copy", "no room to wake it for the copy")?;
     server.await_no_qemu()?;
     assert!(server.intervals("i-")?.iter().all(|(_, end)| *end > 0));
     ctl(cloud, "delete first --yes --wait")?;
