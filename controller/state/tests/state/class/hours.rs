@@ -1,13 +1,12 @@
 //! Timetables, and what is billed outside a class's hours.
 
-use nube_billing::Nanos;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::timetable::Owner;
 use nube_state::identity::child::UpdateChild;
 use nube_state::identity::child::limits::Limits;
-use nube_state::{Command, DesiredState, HostFailurePolicy};
-use nube_types::{InstanceId, OperationId};
+use nube_state::{Command, DesiredState, HostFailurePolicy, Quota};
+use nube_types::{InstanceId, Nanos, OperationId};
 
 use super::{DAY_MS, HOUR_MS, class_owner, period, set_hours, term, week};
 use crate::fixture::class::{QUOTA, limits};
@@ -120,9 +119,13 @@ fn a_server_that_sleeps_at_its_limit_joins_the_lesson_when_the_limit_is_raised()
             sleeps_at_limit: true,
             ..limits()
         };
+        let quota = Quota {
+            image_mib: Some(4_096),
+            ..QUOTA
+        };
         Command::UpdateChild(Box::new(UpdateChild {
             project: PROJECT,
-            quota: QUOTA,
+            quota,
             limits,
         }))
     };
