@@ -111,19 +111,38 @@ impl Screen {
         Ok(viewer)
     }
 
-    /// Runs vncdotool's commands in a new connection.
-    pub fn vncdo(&mut self, commands: &[&str]) -> Result<()> {
+    /// Returns vncdotool with these commands for a new connection.
+    fn command(&mut self, commands: &[&str]) -> Result<std::process::Command> {
         let (port, password) = self.credentials()?;
         let mut vncdo = guest_tool("vnc", "vncdo")?;
         vncdo.arg(format!("--server=127.0.0.1::{port}"));
         vncdo.arg(format!("--password={password}"));
         vncdo.args(["--timeout=120", "--force-caps", "--delay=40"]);
         // QEMU drops unread input when a client hangs up, so end with a round trip.
-        vncdo.args(commands).args(["capture", "screen.png"]);
-        let done = run(vncdo.current_dir(&self.dir))?;
-        done.ok().context(self.messages()?)?;
+        vncdo
+            .args(commands)
+            .args(["capture", "screen.png"])
+            .current_dir(&self.dir);
         self.logins += 1;
-        Ok(())
+        Ok(vncdo)
+    }
+
+    pub fn vncdo(&mut self, commands: &[&str]) -> Result<()> {
+        let done = run(&mut self.command(commands)?)?;
+        done.ok().context(self.messages()?).map(drop)
+    }
+
+    /// Presses a key that makes QEMU exit, after which vncdotool may wait for a picture in vain.
+    pub fn press_and_await(
+        &mut self,
+        key: &str,
+        await_exit: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let mut vncdo = self.command(&["key", key])?.spawn()?;
+        let exited = await_exit();
+        vncdo.kill()?;
+        vncdo.wait()?;
+        exited
     }
 
     pub fn enter(&mut self, line: &str) -> Result<()> {

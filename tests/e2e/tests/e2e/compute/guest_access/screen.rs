@@ -162,11 +162,12 @@ fn a_stopped_vm_takes_a_disc_and_boots_from_it_once() -> Result<()> {
     foreign::prints(cloud, "vm", "booted-from-disc")?;
     Picture::of(cloud, "vm")?;
 
-    Screen::open(cloud, &["vm"])?.vncdo(&["key", "esc"])?;
     // Only a new QEMU can load the kernel of `micro`.
-    cloud.until("the VM stops", || {
-        anyhow::ensure!(cloud.json(&["show", "vm"])?["state"] == "INSTANCE_STATE_STOPPED");
-        Ok(())
+    Screen::open(cloud, &["vm"])?.press_and_await("esc", || {
+        cloud.until("the VM stops", || {
+            anyhow::ensure!(cloud.json(&["show", "vm"])?["state"] == "INSTANCE_STATE_STOPPED");
+            Ok(())
+        })
     })?;
     ctl(cloud, "start vm --wait")?;
     cloud.ssh("vm", &[BOOT_ID])?;

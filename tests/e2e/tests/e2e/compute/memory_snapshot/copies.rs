@@ -11,8 +11,7 @@ use nube_harness::{Cloud, Cloudctl, eventually};
 use crate::compute::debian;
 use crate::compute::foreign::catalog;
 
-/// Twenty emulated guests boot at once on two processors.
-const BOOTS_MAX: Duration = Duration::from_secs(1800);
+const BOOT_MAX: Duration = Duration::from_secs(600);
 /// It reads the random bytes first. `cloudctl ssh` checks the host key that the server presents.
 const WHO: &str = r#"echo random=$(head -c 16 /dev/urandom | md5sum)
 read -r id </etc/machine-id; echo machine-id=$id
@@ -46,12 +45,11 @@ fn copies_differ(cloud: &Cloud, count: u32) -> Result<()> {
     nothing_is_shared(&before)?;
     ctl(cloud, "identity copy-1 --check")?;
 
-    for name in &copies {
-        cloud.ssh(name, &["sudo systemd-run --on-active=1 systemctl reboot"])?;
-    }
     let mut after = vec![facts(cloud, "source", WHO)?];
     for (name, earlier) in copies.iter().zip(&before[1..]) {
-        let rebooted = eventually(&format!("{name} has rebooted"), BOOTS_MAX, || {
+        // One at a time, because systemd gives up on its generators in a guest that is starved.
+        cloud.ssh(name, &["sudo systemd-run --on-active=1 systemctl reboot"])?;
+        let rebooted = eventually(&format!("{name} has rebooted"), BOOT_MAX, || {
             std::thread::sleep(Duration::from_secs(2));
             let now = facts(cloud, name, WHO)?;
             ensure!(now["boot-id"] != earlier["boot-id"], "it has not");
