@@ -80,8 +80,8 @@ fn a_copy_that_never_confirms_its_identity_has_no_traffic_and_can_boot() -> Resu
         ])?,
         "image_id",
     )?;
-    // The check before a snapshot only looks for this program.
-    source.run(r"rm /usr/bin/nube-guest; printf '#!/bin/sh\nsleep 3; exit 1\n' >/usr/bin/nube-guest; chmod +x /usr/bin/nube-guest")?;
+    // The check before a snapshot only looks for this program. The disk keeps the real one.
+    source.run(r"printf '#!/bin/sh\nsleep 3; exit 1\n' >/tmp/broken; chmod +x /tmp/broken; mount --bind /tmp/broken /usr/bin/nube-guest")?;
     let broken = text(
         &cloud.json(&[
             "snapshot", "create", "broken", "--from", "source", "--memory",
@@ -103,12 +103,9 @@ fn a_copy_that_never_confirms_its_identity_has_no_traffic_and_can_boot() -> Resu
     ctl(cloud, &format!("launch {working} --resume --name heard"))?;
     assert!(frames_from_guest(&text(&cloud.json(&["show", "heard"])?, "id")?)? > 0);
     ctl(cloud, "rebuild mute --yes")?;
-    cloud.until("it boots", || {
-        ensure!(frames_from_guest(&mute)? > 0 || ctl(cloud, "logs mute")?.contains("new instance"));
-        Ok(())
-    })?;
+    assert_eq!(cloud.ssh("mute", &["hostname"])?, "mute");
 
-    source.run("rm /usr/bin/nube-guest")?;
+    source.run("umount /usr/bin/nube-guest; rm /usr/bin/nube-guest")?;
     refuses(cloud, "clone source none --memory", "perl or python3")?;
     programs_continue(cloud, "source")
 }
