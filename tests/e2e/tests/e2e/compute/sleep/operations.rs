@@ -44,13 +44,20 @@ fn keys_clock_copies_volumes_and_moves_work_while_it_sleeps() -> Result<()> {
     ctl(cloud, "volume create data --size 32MiB")?;
     for line in [
         "snapshot create before --from vm",
-        "backup create vm",
         "volume attach data vm",
         "move vm --to node-2",
     ] {
         wakes_briefly(vm, line)?;
     }
     assert_eq!(host_of(cloud, "vm")?, "node-2");
+    let asleep_since = vm.show()?["sleep"]["changed_at_ms"].take();
+    ensure!(asleep_since.is_string(), "{asleep_since}");
+    ctl(cloud, "backup create vm")?;
+    assert_eq!(
+        vm.show()?["sleep"]["changed_at_ms"],
+        asleep_since,
+        "a backup has woken it"
+    );
     device(cloud, "vm", "data")?;
     cloud.verify_bill()
 }
