@@ -74,12 +74,14 @@ const SINCE_0_4_0: [&str; 5] = [
 const BILLS: [&str; 3] = ["bill --by line", "bill --by day", "bill --by instance"];
 
 /// Fields that change with time or because the agent is not running.
-const VOLATILE: [&str; 34] = [
+const VOLATILE: [&str; 36] = [
     ".revision",
     ".as_of_ms",
     ".instances[].node_reachable",
     ".instances[].exposed_ports[].host_unreachable",
     ".exposed_ports[].host_unreachable",
+    ".instances[].published_names[].problem",
+    ".published_names[].problem",
     ".nodes[].state",
     ".nodes[].revision",
     ".nodes[].last_seen_at_ms",
