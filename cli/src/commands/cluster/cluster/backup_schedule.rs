@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl cluster backup-schedule set /var/lib/nube/backups --every 1d --keep 14
-  cloudctl cluster backup-schedule set s3://backups/nube --encrypt --s3-endpoint https://s3.example.com")]
+  cloudctl cluster backup-schedule set s3://backups --encrypt --s3-endpoint https://s3.example.com")]
 pub struct BackupSchedule {
     #[command(subcommand)]
     verb: Option<Verb>,
