@@ -163,6 +163,12 @@ pub struct Windows {
 }
 
 impl GuestSpec {
+    /// Returns the key in OpenSSH's form, or `None` for a guest without a host key.
+    pub fn ssh_host_public_key(&self) -> Option<String> {
+        let key = ssh_key::PrivateKey::from_openssh(&self.ssh_host_private_key).ok()?;
+        key.public_key().to_openssh().ok()
+    }
+
     pub fn disc(&self, drive: usize) -> Option<&ImageSpec> {
         self.media.as_ref()?.discs.get(drive)?.as_ref()
     }

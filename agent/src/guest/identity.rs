@@ -137,6 +137,10 @@ fn variables_of_copy(
         ("machine_id", uuid.replace('-', "")),
         ("uuid", uuid),
         ("host_key", spec.ssh_host_private_key.clone()),
+        (
+            "public_host_key",
+            spec.ssh_host_public_key().unwrap_or_default(),
+        ),
         ("card", card),
         ("further_cards", further_cards.collect()),
         ("mac", seed::mac_text(port.mac)),

@@ -123,7 +123,7 @@ set_host_key() {
         rm -f /etc/ssh/ssh_host_*
         printf %s "$host_key" >$openssh_key || return
         umask 022
-        ssh-keygen -y -f $openssh_key >$openssh_key.pub || return
+        echo "$public_host_key" >$openssh_key.pub || return
         # Before OpenSSH 9.8, which has this program, each connection reads the keys itself.
         for program in /usr/lib/openssh /usr/libexec/openssh /usr/lib/ssh /usr/libexec/ssh; do
             [ ! -e $program/sshd-session ] || signal HUP sshd
@@ -184,6 +184,15 @@ adopt_first_boot() {
     mkdir -p "$instances/$instance" && cp -R "$instances/$source/sem" "$instances/$instance"
 }
 
+# The journal is named after the machine ID. The restart waits, so that it does not slow the first login.
+rename_journal() {
+    (
+        # The guest agent waits for every process that holds its pipes.
+        exec >/dev/null 2>&1
+        sleep 6 && systemctl --no-block try-restart systemd-journald.service
+    ) &
+}
+
 main() {
     [ "$task" != check ] || { check && exit; }
     printf %s "$entropy" | reseed || fail "its kernel took no entropy"
@@ -195,9 +204,7 @@ main() {
     set_addresses || fail "its addresses cannot be changed"
     inform_network_manager || fail "its network manager did not take the new address"
     adopt_first_boot || fail "its instance ID cannot be recorded"
-    # The journal is named after the machine ID. A login need not wait for that.
-    [ ! -d /run/systemd/system ] ||
-        { sleep 3 && systemctl --no-block try-restart systemd-journald.service; } >/dev/null 2>&1 &
+    [ ! -d /run/systemd/system ] || rename_journal
 }
 
 main </dev/null

@@ -11,7 +11,7 @@ use nube_proto::v1::ExecCommand;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Error, GuestAgent};
 use crate::error::{DriverError, fault};
@@ -19,7 +19,8 @@ use crate::runtime::exec::{Failed, Running, merged};
 
 /// All of the input is one line for the guest agent.
 const INPUT_BYTES_MAX: usize = 1 << 20;
-/// Interval between polls for a command's exit. It doubles up to the maximum.
+/// A poll for a command's exit waits this part of the time so far, because each poll slows the guest.
+const POLL_DIVISOR: u32 = 10;
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// Shells add this to the number of the signal that killed a command.
@@ -143,7 +144,7 @@ impl GuestAgent {
             agent: Arc::clone(self),
             pid: Some(started["pid"].clone()),
         };
-        let mut pause = POLL_MIN;
+        let begun = Instant::now();
         loop {
             let pid = json!({ "pid": running.pid });
             let status = self.ask("guest-exec-status", pid).await?;
@@ -151,8 +152,7 @@ impl GuestAgent {
                 running.pid = None;
                 return Ok(ended(&status));
             }
-            sleep(pause).await;
-            pause = POLL_MAX.min(pause * 2);
+            sleep((begun.elapsed() / POLL_DIVISOR).clamp(POLL_MIN, POLL_MAX)).await;
         }
     }
 }

@@ -43,6 +43,12 @@ fn copies_differ(cloud: &Cloud, count: u32) -> Result<()> {
         )?;
     }
     nothing_is_shared(&before)?;
+    cloud.until("the copy's journal has its machine ID", || {
+        cloud.ssh(
+            "copy-1",
+            &["logger marker && sudo journalctl -n 20 | grep -q marker"],
+        )
+    })?;
     ctl(cloud, "identity copy-1 --check")?;
 
     let mut after = vec![facts(cloud, "source", WHO)?];
