@@ -305,6 +305,11 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::host("capture frames", UNSUPPORTED)))
     }
 
+    /// Measures this host's CPU and disk.
+    fn speed(&self) -> impl Future<Output = Result<nube_proto::v1::NodeSpeed, DriverError>> + Send {
+        std::future::ready(Err(DriverError::host("measure the host", UNSUPPORTED)))
+    }
+
     /// Surveys this host's network links.
     fn links(
         &self,

@@ -22,6 +22,7 @@ pub mod process;
 pub mod routing;
 pub mod settled;
 pub mod sparse;
+pub mod speed;
 pub mod tap;
 pub mod tcp_probe;
 pub mod tool;

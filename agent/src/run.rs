@@ -259,7 +259,7 @@ async fn serve<D: Driver + Storage>(
 ) -> anyhow::Result<()> {
     let (networks, health) = real_host.unzip();
     let tls = Tls::load(&config).context("cannot load this node's certificate and key")?;
-    let journal = Journal::open(&config.data_dir)?.join(&tls.cluster())?;
+    let journal = Journal::open(&config.data_dir)?.join(&tls.cluster(), &tls.ca_fingerprint())?;
     let (agent_epoch, obeyed_term) = (journal.next_agent_epoch()?, journal.leader_term()?);
     let driver = Arc::new(driver);
     let controllers = Controllers::new();

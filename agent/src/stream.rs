@@ -173,6 +173,14 @@ impl<D: Driver> Streams<D> {
             Target::Tunnel(guest) => tunnel::splice(guest, up, down).await,
             Target::Listens => send_log(&Bytes::new(), up, down).await,
             Target::Log(log) => send_log(&log, up, down).await,
+            Target::Zeros => {
+                send_all(
+                    futures::stream::repeat(Bytes::from(vec![0; 1 << 20])),
+                    up,
+                    down,
+                )
+                .await
+            }
             Target::Capture(file) => send_all(file, up, down).await,
             Target::Follow(log) => serial::follow(log, up, down).await,
             Target::Console(console) => serial::console(console, up, down).await,
@@ -272,6 +280,8 @@ impl<D: Driver> Streams<D> {
             Some(open_stream::Kind::Links(request)) => {
                 Target::message(self.driver.links(request.clone()).await)
             }
+            Some(open_stream::Kind::Speed(_)) => Target::message(self.driver.speed().await),
+            Some(open_stream::Kind::Zeros(_)) => Ok(Target::Zeros),
             Some(open_stream::Kind::Name(name)) => self.until_served(name).await,
             Some(open_stream::Kind::Password(login)) => self.set_password(id, login).await,
             Some(open_stream::Kind::Awake(_)) => {
@@ -365,6 +375,8 @@ enum Target {
     Tunnel(TcpStream),
     /// A probe found the port open; there are no bytes to send.
     Listens,
+    /// They are sent as fast as the controller reads, to measure the connection.
+    Zeros,
     Log(Bytes),
     Capture(BoxStream<'static, Bytes>),
     Follow(BoxStream<'static, Bytes>),

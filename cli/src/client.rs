@@ -47,7 +47,25 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
         request_id: global.request_id.clone(),
         notify: |text| eprintln!("{}", escape(text)),
     })
-    .map(|client| client.on_warning(warn_once()))
+    .map(|client| client.on_warning(warn_once()).on_new_ca(note_cas))
+}
+
+/// The CAs that the last response has named. A command opens several clients.
+static ANNOUNCED_CAS: Mutex<Vec<[u8; 32]>> = Mutex::new(Vec::new());
+
+fn note_cas(header: &str) {
+    let parse = |digits| hex::decode(digits).ok()?.try_into().ok();
+    let mut announced = ANNOUNCED_CAS.lock().unwrap_or_else(PoisonError::into_inner);
+    *announced = header.split(',').filter_map(parse).collect();
+}
+
+/// Returns the fingerprints of the CAs that the cluster wants its clients to trust. The list is empty
+/// unless the cluster has replaced its CA.
+pub fn announced_cas() -> Vec<[u8; 32]> {
+    ANNOUNCED_CAS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone()
 }
 
 /// Keeps other commands away from a certificate and its key, which a renewal replaces one after the

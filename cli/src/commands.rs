@@ -283,10 +283,15 @@ pub async fn run(cli: Cli) -> Result<u8> {
     if !csv::is_exempt(&cli.command) {
         app.output.refuse_csv()?;
     }
-    if cli.command.uses_context() {
+    let uses_context = cli.command.uses_context();
+    if uses_context {
         cluster::cluster::certificate::renew_if_due(&app.global).await;
     }
-    match dispatch(&app, cli.command).await {
+    let result = dispatch(&app, cli.command).await;
+    if uses_context {
+        cluster::cluster::certificate::follow_ca(&app.global).await;
+    }
+    match result {
         Err(error) if error.exit() == Exit::NotFound => Err(suggest(&app, error).await),
         other => other,
     }

@@ -82,6 +82,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         site::webhook: webhook_service_server::WebhookServiceServer,
         cluster::cluster: cluster_service_server::ClusterServiceServer,
         cluster::problem: problem_service_server::ProblemServiceServer,
+        cluster::rotation: rotation_service_server::RotationServiceServer,
         cluster::maintenance: maintenance_service_server::MaintenanceServiceServer,
         cluster::backup_schedule: cluster_backup_service_server::ClusterBackupServiceServer,
     };

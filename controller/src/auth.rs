@@ -2,6 +2,7 @@
 //! The certificate or access key determines the caller and its roles, and the method's rule
 //! decides. A method without a rule is rejected.
 
+pub mod authority;
 pub mod identity;
 pub mod password;
 mod permit;

@@ -1,5 +1,6 @@
 //! The context that every API handler and background loop of a controller gets.
 
+pub mod keys;
 pub mod members;
 
 use std::ops::Deref;
@@ -15,8 +16,8 @@ use tonic::Status;
 
 use crate::auth::Rates;
 use crate::auth::password::Attempts;
-use crate::auth::pki::Issuer;
-use crate::auth::secret::Secret;
+use crate::auth::secret::{Keyring, Secret};
+use crate::auth::tls::Tls;
 use crate::auth::token::Token;
 use crate::config::Config;
 use crate::images::blob::Blobs;
@@ -55,8 +56,8 @@ pub struct Context {
     pub copying: Turns<[u8; 32]>,
     /// Each caller reads the ledger with one thread at a time.
     pub reading: Turns<String>,
-    /// Derives keys from the cluster's secret, and encrypts user-data.
-    pub secret: Secret,
+    /// The generations of the cluster secret. [`Context::secret`] knows which is in use.
+    pub keyring: Keyring,
     /// Recent changes, for watch streams.
     pub history: History,
     /// The scheduler's index of hosts.
@@ -75,8 +76,8 @@ pub struct Context {
     pub pace: Pace,
     /// Log replays for bill verification.
     pub proofs: Proofs,
-    /// Issues certificates with the cluster's CA.
-    pub issuer: Issuer,
+    /// This controller's certificate, and the cluster's CA.
+    pub tls: Tls,
 }
 
 /// A shared [`Context`]. It is a trait object to save compile time: with `Arc<Context>`, the
@@ -89,6 +90,16 @@ impl Context {
         Arc::new(Box::new(self))
     }
 
+    /// Returns the cluster secret. It knows the generation of each record in a view that was taken before.
+    pub fn secret(&self) -> Secret {
+        self.keyring.in_state(&self.views.now())
+    }
+
+    /// Returns the certificates, in PEM, with which a client verifies the controllers.
+    pub fn ca_for_clients(&self) -> String {
+        self.tls.authorities().now().pem_for_clients()
+    }
+
     /// The console's address. It never comes from a request, whose sender could redirect a link.
     pub fn site_url(&self, state: &State) -> Option<String> {
         Some(site::current(state).url.clone())
@@ -98,7 +109,7 @@ impl Context {
 
     /// The page that accepts an invitation or a reset.
     pub fn link(&self, state: &State, token: Token) -> String {
-        let token = token.sign(&self.secret, &self.config.cluster_id);
+        let token = token.sign(&self.secret(), &self.config.cluster_id);
         format!(
             "{}/login/link?token={token}",
             self.site_url(state).unwrap_or_default()

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use nube_controller::setup::{backup, bootstrap, certify, migrate, restore};
+use nube_controller::setup::{accept_ca, backup, bootstrap, certify, migrate, restore};
 use nube_controller::{config, server};
 use nube_telemetry::log;
 use nube_telemetry::trace::Exporter;
@@ -47,6 +47,8 @@ enum Command {
     /// Issues an operator certificate with the CA's key. Use it if the last one has expired, or was
     /// lost or revoked.
     CertifyOperator(certify::OperatorArgs),
+    /// Stores a new CA after the old one's key has leaked. Run it on every controller.
+    AcceptCa(accept_ca::Args),
     /// Creates a new cluster from a backup.
     Restore(restore::Args),
     /// Creates a backup file from the data of a stopped controller. Use it if the cluster has lost
@@ -95,6 +97,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
         Command::Bootstrap(args) => bootstrap::run(&args),
         Command::Certify(args) => certify::run(&args),
         Command::CertifyOperator(args) => certify::operator(&args),
+        Command::AcceptCa(args) => accept_ca::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::BackupOffline(args) => backup::offline(&args),
         Command::BackupShow {

@@ -32,8 +32,8 @@ pub enum Error {
     Refused(String),
 }
 
-pub struct Provider<'a> {
-    secret: &'a Secret,
+pub struct Provider {
+    secret: Secret,
     settings: site::Provider,
     redirect_uri: String,
     client: reqwest::Client,
@@ -93,9 +93,9 @@ fn encoded(pairs: &[(&str, &str)]) -> String {
         .finish()
 }
 
-impl<'a> Provider<'a> {
+impl Provider {
     /// Fetches the metadata of the site's provider, and checks that it names the configured issuer.
-    pub async fn discover(context: &'a Context) -> Result<Self, Error> {
+    pub async fn discover(context: &Context) -> Result<Self, Error> {
         let state = context.views.now();
         let settings = site::current(&state)
             .provider
@@ -121,7 +121,7 @@ impl<'a> Provider<'a> {
             )));
         }
         Ok(Self {
-            secret: &context.secret,
+            secret: context.secret(),
             settings,
             redirect_uri: convert::site::redirect_uri(&state),
             client,

@@ -23,6 +23,7 @@ pub mod readiness;
 pub mod replace;
 pub mod restores;
 pub mod room;
+pub mod rotation;
 pub mod scaling;
 pub mod scrub;
 pub mod timetables;

@@ -21,6 +21,7 @@ use anyhow::Context as _;
 use futures::FutureExt;
 use nube_proto::agent::v1::agent_service_server::AgentServiceServer;
 use nube_proto::peer::v1::peer_service_server::PeerServiceServer;
+use nube_state::cluster::ca;
 use nube_types::Shares;
 use nube_types::limits::{BACKUP_READERS_MAX, MESSAGE_BYTES_MAX, WATCHERS_MAX};
 use tokio::net::TcpListener;
@@ -33,7 +34,7 @@ use self::listener::Limits;
 use self::observe::Observe;
 use crate::auth::identity::Role;
 use crate::auth::pki::Issuer;
-use crate::auth::secret::Secret;
+use crate::auth::secret::Keyring;
 use crate::auth::tls::Tls;
 use crate::auth::{self, Rates};
 use crate::config::{Config, DIVERGED, FIRST_START, JOINED, REMOVED};
@@ -79,12 +80,14 @@ pub fn run(runtime: &tokio::runtime::Runtime, config: Config) -> anyhow::Result<
 async fn until_signal(config: Config) -> anyhow::Result<()> {
     crate::setup::migrate::run(&config).await?;
     let listeners = listen(&config).await?;
-    let (tls, issuer, secret) = own_files(&config)?;
-    let context = start(config, &tls, issuer, secret).await?;
+    let (tls, keyring) = own_files(&config)?;
+    let context = start(config, &tls, keyring).await?;
+    // A CA that has leaked must not be accepted for a moment after each start.
+    renew::follow_ca(&context, ca::last(&context.views.now()), 0.0)?;
     // From here on, a panic must not leave a partly working controller.
     abort_on_panic();
     let mut loops = start_loops(&context);
-    loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
+    let renewals = tokio::spawn(renew::run(Arc::clone(&context)));
 
     // Serve the console and the API.
     let (limits, for_console) = console::limits(!context.config.console_listen.is_empty());
@@ -107,6 +110,7 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         result = server => result.context("serving")?,
+        fault = renewals => return Err(fault?),
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         () = context.peers.removed() => {
@@ -131,6 +135,7 @@ fn start_loops(context: &SharedContext) -> JoinSet<()> {
         ("file collection", gc::run(shared()).boxed()),
         ("file replication", replication::run(shared()).boxed()),
         ("members", reconcile::member::run(shared()).boxed()),
+        ("rotations", reconcile::rotation::run(shared()).boxed()),
         (
             "budgets",
             reconcile::billing::enforce_budgets(shared()).boxed(),
@@ -239,25 +244,21 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<TcpListener>> {
 
 /// Loads and verifies the TLS identity, the CA and the cluster secret. A flipped bit in one of them
 /// could otherwise be served for years.
-pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
+pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Keyring)> {
     // Library errors do not name the file, and the cause may be a mismatch between two files.
     let ca = config.ca.display();
-    let key = config.ca_key.display();
-    let issuer = Issuer::load(&config.ca, &config.ca_key)
-        .with_context(|| format!("reading the CA from {ca} and {key}"))?
-        .with_lifetime(config.certificate_life());
     let certificate = config.certificate.display();
     let key = config.key.display();
     let describe =
         || format!("reading the own identity from {certificate} and {key}, signed by {ca}");
     let tls = Tls::load(config).with_context(describe)?;
-    renew_if_needed(config, &tls, &issuer).with_context(describe)?;
-    Ok((tls, issuer, Secret::load(&config.cluster_secret)?))
+    renew_if_needed(config, &tls, &tls.authorities().now().current).with_context(describe)?;
+    Ok((tls, Keyring::load(&config.cluster_secret)?))
 }
 
 /// Renews a damaged or due certificate before it is used.
 fn renew_if_needed(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<()> {
-    // A certificate that the CA did not sign was corrupted on this disk.
+    // A certificate that the CA did not sign was corrupted on this disk, or is from before a rotation.
     let is_signed = issuer.vouches_for(&config.certificate)?;
     if !is_signed || auth::renew::is_due(tls.identity(), issuer, 0.0) {
         let name = config.id.to_string();
@@ -292,12 +293,7 @@ pub fn check_memory(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Recovers the state, starts consensus, and assembles the context.
-async fn start(
-    config: Config,
-    tls: &Tls,
-    issuer: Issuer,
-    secret: Secret,
-) -> anyhow::Result<SharedContext> {
+async fn start(config: Config, tls: &Tls, keyring: Keyring) -> anyhow::Result<SharedContext> {
     std::fs::create_dir_all(&config.data_dir)?;
     check_memory(&config)?;
     let diverged = config.data_dir.with_file_name(DIVERGED);
@@ -306,6 +302,7 @@ async fn start(
     // Read the stored state, from which consensus goes on applying the log.
     let (writer, state) = store::open(&config.data_dir.join("store"), config.cluster_id_bytes()?)?;
     tracing::info!(index = state.index, "state read from the store");
+    keyring.check(&state)?;
     let (publisher, views) = view::channel(state.clone());
     let (recorder, history) = watch::channel(&state);
     let peers = Arc::new(Peers::new(&config, tls.clone()));
@@ -358,9 +355,9 @@ async fn start(
         blobs: Blobs::open(&config)?,
         copying: Turns::default(),
         reading: Turns::default(),
-        secret,
+        keyring,
         proofs: Proofs::default(),
-        issuer,
+        tls: tls.clone(),
         config,
     };
     Ok(context.share())
@@ -392,6 +389,7 @@ fn serve(
 ) -> anyhow::Result<Serving> {
     let cluster = context.config.cluster_id.clone();
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
+    let incoming = revocation::close_after_leak(incoming, Arc::clone(&context));
     let [others, agents] = listener::split(incoming, move |chain| {
         auth::identity::from_chain(chain, &cluster)
             .is_some_and(|identity| identity.role == Role::Agent)

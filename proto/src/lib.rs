@@ -50,3 +50,6 @@ pub const SCHEMA: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/schema.bin")
 
 /// Response metadata with the `host:port` of every controller, separated by commas.
 pub const CONTROLLERS_METADATA: &str = "x-nube-controllers";
+/// Response metadata with the fingerprints of the CAs that a client should trust, separated by commas.
+/// It is sent once the CA has been replaced, but not after a leak.
+pub const CA_METADATA: &str = "x-nube-ca";

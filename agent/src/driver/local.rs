@@ -390,6 +390,14 @@ impl Driver for LocalDriver {
         self.capture_frames(instance, request).await
     }
 
+    async fn speed(&self) -> Result<nube_proto::v1::NodeSpeed, DriverError> {
+        let data_dir = self.host.config.instances_dir.with_file_name("");
+        let measuring = crate::host::blocking(move || crate::host::speed::measure(&data_dir));
+        measuring
+            .await
+            .map_err(crate::error::fault("measure the host"))
+    }
+
     async fn links(&self, request: LinksTarget) -> Result<LinkReport, DriverError> {
         self.host.networks.survey(request).await
     }

@@ -142,10 +142,12 @@ impl Journal {
 
     /// Notes which cluster this host belongs to. A restored cluster is a new one, and counts on
     /// from its backup, so the records lose the previous cluster's generations and reboot counts.
-    pub fn join(self, cluster: &str) -> Result<Self, Error> {
+    /// `former_name` is what an earlier release has stored for the same cluster.
+    pub fn join(self, cluster: &str, former_name: &str) -> Result<Self, Error> {
         let path = self.dir.join("cluster");
         match fs::read_to_string(&path) {
             Ok(previous) if previous == cluster => return Ok(self),
+            Ok(previous) if previous == former_name => {}
             Ok(_) => {
                 for record in self.load()?.into_values() {
                     self.write(&record.unnumbered())?;

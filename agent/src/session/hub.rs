@@ -236,6 +236,8 @@ impl Hub {
                 self.obey_networks(mirror::from_complete(networks))
             }
             Message::Networks(networks) => link.networks = Some(networks),
+            // The link handles it, because it needs a connection of its own.
+            Message::RenewNow(_) => {}
             // These are taken from any link: only a leader sends them, and this host may not have
             // chosen that leader yet.
             Message::Proxy(settings) => self.outputs.push(HubOutput::Proxy(settings)),

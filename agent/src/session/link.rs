@@ -180,6 +180,9 @@ async fn exchange<D: Driver>(
                 };
                 shared.streams.clone().open(client, open);
             }
+            Some(controller_message::Message::RenewNow(_)) => {
+                tokio::spawn(renew::on_request(shared.tls.clone(), controller.to_owned()));
+            }
             Some(message) => notify_hub(shared, link, LinkEvent::Received(message)).await?,
             // A newer controller may send messages that this agent does not know.
             None => tracing::debug!(%controller, "skipped an unknown message"),

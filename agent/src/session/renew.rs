@@ -66,6 +66,20 @@ pub async fn if_expired(tls: &Tls, controller: &str) -> Result<(), String> {
     }
 }
 
+/// Renews the certificate because the CA is being replaced. The connection is a new one, so that the
+/// controller sees which certificate the host has by now.
+pub async fn on_request(tls: Tls, controller: String) {
+    // The controller asks again, so its requests need not queue behind a slow renewal.
+    let Some(_turn) = tls.try_renewal() else {
+        return;
+    };
+    let renewed = match tls.connect(&controller).await {
+        Ok(channel) => renew(tls.identity(), channel).await,
+        Err(error) => Err(chain(&error)),
+    };
+    failure::track(RENEWAL, &renewed);
+}
+
 /// Asks connected controllers in turn; any of them can answer.
 async fn ask_any(tls: &Tls, controllers: &Controllers) -> Result<(), String> {
     let _turn = tls.renewal().await;
@@ -89,9 +103,13 @@ async fn renew(identity: &Arc<Identity>, channel: Channel) -> Result<(), String>
     let answer = answer.map_err(|_| "no answer in time")?;
     let answer = answer.map_err(|status| status.message().escape_debug().to_string())?;
     let identity = Arc::clone(identity);
-    let certificate = answer.into_inner().certificate;
+    let answer = answer.into_inner();
     // It calls fsync, so keep it off the async workers.
-    let replace = move || identity.replace(&certificate, &request.key_pem);
+    let replace = move || {
+        // The CA comes first, because the cluster takes the new certificate as proof of both.
+        identity.replace_ca(&answer.ca)?;
+        identity.replace(&answer.certificate, &request.key_pem)
+    };
     let replaced = tokio::task::spawn_blocking(replace).await;
     replaced
         .map_err(|error| error.to_string())?

@@ -27,9 +27,14 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Identifies the cluster by its CA, which it keeps for life.
+    /// Identifies the cluster by the subject of its CA, which a rotation keeps.
     pub fn cluster(&self) -> String {
-        hex::encode(<sha2::Sha256 as sha2::Digest>::digest(self.identity.ca()))
+        nube_tls::ca::subject(&self.identity.anchors().ca).unwrap_or_default()
+    }
+
+    /// Agents before 0.5.0 identified the cluster by this.
+    pub fn ca_fingerprint(&self) -> String {
+        hex::encode(nube_tls::ca::fingerprint(&self.identity.anchors().ca))
     }
 
     /// Reads the files that the config names. An expired certificate is no
@@ -69,6 +74,11 @@ impl Tls {
     /// Held while the certificate is renewed, so that its files are written by one task.
     pub async fn renewal(&self) -> MutexGuard<'_, ()> {
         self.renewal.lock().await
+    }
+
+    /// Like [`Self::renewal`], but returns `None` instead of waiting.
+    pub fn try_renewal(&self) -> Option<MutexGuard<'_, ()>> {
+        self.renewal.try_lock().ok()
     }
 }
 

@@ -59,7 +59,8 @@ pub(super) fn with_instances(
     let mut with_key = |placed: &Instance| {
         let mut desired = instance(state, secret, placed);
         if let Some(spec) = &mut desired.spec {
-            let derive = || secret::private_text(&secret.ssh_host_key(placed.id));
+            let derive =
+                || secret::private_text(&secret.of_instance(placed).ssh_host_key(placed.id));
             spec.ssh_host_private_key = cached_keys.remove(&placed.id).unwrap_or_else(derive);
             keys.insert(placed.id, spec.ssh_host_private_key.clone());
         }
@@ -225,7 +226,11 @@ pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
 pub fn saved_memory(secret: &Secret, memory: &Memory) -> SavedMemory {
     SavedMemory {
         file: Some(convert::blob(&memory.file)),
-        key: secret.memory_key(memory.key_id).to_vec().into(),
+        key: secret
+            .generation(memory.generation)
+            .memory_key(memory.key_id)
+            .to_vec()
+            .into(),
     }
 }
 
@@ -372,7 +377,7 @@ fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec 
         spec.tpm_state = boot.tpm_state.into();
     }
     if boot.devices.os == Os::Windows {
-        spec.password = secret.password(instance.id);
+        spec.password = secret.password(instance);
     }
     if instance.media.is_some() {
         let image = |id: Option<_>| state.images.get(&id?).map(convert::image);

@@ -51,7 +51,7 @@ impl ControllerView<'_> {
 pub struct AgentSession {
     node: NodeId,
     member_id: u64,
-    secret: Secret,
+    pub secret: Secret,
     /// The address of this controller's console, or empty.
     pub console_url: String,
     /// The host's facts from the newest hello.

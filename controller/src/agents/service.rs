@@ -91,6 +91,7 @@ impl AgentService for Service {
             place: Arc::new(Place::new(Arc::clone(&self.full_reports))),
             node,
             installation,
+            signer: identity::of(&request)?.signer,
             down,
             streams,
         };
@@ -134,7 +135,7 @@ impl AgentService for Service {
         let state = self.context.read().await?;
         check_current(&state, node, installation)?;
         let name = &request.get_ref().name;
-        super::proxy::certificate(&state, &self.context.secret, node, name).map(Response::new)
+        super::proxy::certificate(&state, &self.context.secret(), node, name).map(Response::new)
     }
 
     async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Reply<Self::FetchBlobStream> {

@@ -3,10 +3,11 @@
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nube_proto::agent::v1::controller_message::Message;
-use nube_proto::agent::v1::{AgentMessage, ControllerMessage, agent_message};
+use nube_proto::agent::v1::{AgentMessage, ControllerMessage, RenewNow, agent_message};
+use nube_state::cluster::ca;
 use nube_state::{Command, Envelope};
 use nube_types::NodeId;
 use tokio::sync::{Notify, mpsc};
@@ -25,6 +26,8 @@ use crate::sessions::Down;
 const IDLE: Duration = Duration::from_millis(1_500);
 /// The heartbeats of all hosts within this time share one confirmation of leadership.
 const CONFIRM_EVERY_MS: u64 = 50;
+/// A host needs two renewals to confirm a CA: one to get its certificate, and one to show it.
+const RENEW_AGAIN: Duration = Duration::from_secs(2);
 
 pub struct Session {
     pub context: SharedContext,
@@ -33,6 +36,8 @@ pub struct Session {
     /// From the agent's certificate, as is `installation`.
     pub node: NodeId,
     pub installation: u64,
+    /// The CA that has signed that certificate.
+    pub signer: Option<ca::Fingerprint>,
     pub down: mpsc::Sender<Down>,
     /// Requests to the agent to open streams to its guests.
     pub streams: mpsc::Sender<Down>,
@@ -94,11 +99,11 @@ impl Session {
         woken: &Notify,
     ) -> Result<(), Status> {
         let context = &self.context;
-        let mut agent_session =
-            AgentSession::new(self.node, context.config.id, context.secret.clone());
+        let mut agent_session = AgentSession::new(self.node, context.config.id, context.secret());
         agent_session.console_url = context.config.console_url().unwrap_or_default();
         let mut under_way = UnderWay::default();
         let mut event = Event::LeaderView;
+        let mut asked_to_renew: Option<Instant> = None;
         loop {
             check_current(&context.views.now(), self.node, self.installation)?;
             if let Event::Received(received) = &event
@@ -116,6 +121,10 @@ impl Session {
             for output in outputs {
                 self.perform(output, number, &mut under_way)?;
             }
+            if self.must_renew() && asked_to_renew.is_none_or(|at| at.elapsed() >= RENEW_AGAIN) {
+                asked_to_renew = Some(Instant::now());
+                self.send(Message::RenewNow(RenewNow {}))?;
+            }
             event = tokio::select! {
                 message = up.message() => message?.map_or(Event::Over, |m| Event::Received(Box::new(m))),
                 proposed = completion(&mut under_way.proposal) => Event::Proposed(proposed),
@@ -127,11 +136,22 @@ impl Session {
         }
     }
 
+    /// Returns whether the host has yet to confirm the newest CA, and can do so by a renewal.
+    fn must_renew(&self) -> bool {
+        let state = self.context.views.now();
+        let Some((rotation, host)) = ca::last(&state).zip(state.nodes.get(&self.node)) else {
+            return false;
+        };
+        let can_get_new = !rotation.is_after_leak || self.signer == Some(rotation.new_ca);
+        rotation.awaits(host) && can_get_new && self.context.raft.status().leader_ready
+    }
+
     /// Passes an event to the state machine. Returns `None` if the session is over.
     fn handle(&self, agent_session: &mut AgentSession, event: Event) -> Option<Vec<Output>> {
         let context = &self.context;
         let status = context.raft.status();
         let state = context.views.now();
+        agent_session.secret = context.keyring.in_state(&state);
         let controller_view = ControllerView {
             state: &state,
             cache: &self.cache,

@@ -34,7 +34,7 @@ pub fn desired(state: &State, secret: &Secret, instance: &Instance) -> Option<De
         releases: instance.room.as_ref().is_some_and(|room| room.is_vm),
         granted: instance.undone_release(),
         without_room: !instance.holds_room(),
-        key: secret.sleep_key(instance.id).to_vec().into(),
+        key: secret.sleep_key(instance).to_vec().into(),
     })
 }
 

@@ -147,7 +147,7 @@ pub fn moves(
             instance,
             volumes: migration.volumes.iter().map(volume).collect(),
             target_address: convert::id_or_empty(target.map(Ipv4Addr::from_bits)),
-            key: secret.move_key(operation.id).to_vec().into(),
+            key: secret.move_key(operation).to_vec().into(),
         }
     };
     moves::on_node(state, node).map(desired).collect()

@@ -12,3 +12,4 @@ pub mod node;
 pub(crate) mod operation;
 pub(crate) mod operator;
 pub mod problem;
+pub mod rotation;

@@ -23,6 +23,8 @@ pub struct Identity {
     pub expires_s: u64,
     /// The start of its validity, likewise.
     pub begins_s: u64,
+    /// The CA that has signed it. Only the authorization layer sets this.
+    pub signer: Option<nube_state::cluster::ca::Fingerprint>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +114,7 @@ fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
         installation,
         expires_s: u64::MAX,
         begins_s: 0,
+        signer: None,
     })
 }
 

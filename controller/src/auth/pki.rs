@@ -5,20 +5,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use nube_state::cluster::ca::Fingerprint;
 use nube_tls::{KeyRequest, SERVER_NAME, lifetime};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     PKCS_ED25519, PublicKeyData, SanType, SerialNumber,
 };
-use sha2::{Digest, Sha256};
+use rustls::pki_types::CertificateDer;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
 use crate::auth::identity;
 use crate::auth::identity::Role;
 
-const CA_DAYS: u64 = 3650;
+const CA_DAYS: u32 = 3650;
+/// A client can miss this many rotations. A verifier tries the links in every order, and limits that work.
+const LINKS_MAX: usize = 3;
+const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 /// The browsers' limit. Long enough that an absence does not lock an operator out.
 const OPERATOR_DAYS: u64 = 397;
 /// The lifetime of a server certificate for DNS names and IP addresses.
@@ -56,7 +60,9 @@ pub enum CsrError {
 pub struct Issuer {
     issuer: rcgen::Issuer<'static, KeyPair>,
     ca_pem: String,
-    fingerprint: String,
+    ca_der: CertificateDer<'static>,
+    /// Certificates for this CA's key from the CAs before it, newest first and in PEM.
+    links: Vec<String>,
     leaf: Duration,
 }
 
@@ -69,28 +75,63 @@ pub struct Leaf {
 
 impl Issuer {
     pub fn generate(cluster_id: &str) -> anyhow::Result<Self> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("Nube cluster {cluster_id}"));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.serial_number = Some(serial());
-        validity(&mut params, DAY * u32::try_from(CA_DAYS)?);
         let key = KeyPair::generate()?;
-        let pem = params.self_signed(&key)?.pem();
-        Self::from_pem_and_key(pem, key)
+        let params = ca_params(cluster_id, BasicConstraints::Constrained(0));
+        Self::from_pem_and_key(params.self_signed(&key)?.pem(), key)
     }
 
-    /// Reads the CA's certificate and key; they must belong together.
+    /// Reads the CA's certificate and key; they must belong together. After a rotation, the key's file
+    /// is a [bundle](Self::bundle), and the certificate in it counts.
     pub fn load(ca_pem: &Path, ca_key: &Path) -> anyhow::Result<Self> {
         let read = |path: &Path| {
             std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
         };
-        let key = KeyPair::from_pem(&read(ca_key)?);
+        let key_text = read(ca_key)?;
+        if key_text.contains(CERTIFICATE_BEGIN) {
+            return Self::from_bundle(&key_text).with_context(|| ca_key.display().to_string());
+        }
+        let key = KeyPair::from_pem(&key_text);
         let key = key.with_context(|| format!("{} holds no usable key", ca_key.display()))?;
         Self::from_pem_and_key(read(ca_pem)?, key).with_context(|| ca_pem.display().to_string())
+    }
+
+    /// Returns the key, the certificate and the links in PEM. One file can be replaced atomically.
+    pub fn bundle(&self) -> String {
+        self.ca_key_pem() + &self.ca_pem + &self.links.concat()
+    }
+
+    pub fn from_bundle(text: &str) -> anyhow::Result<Self> {
+        let text = String::from_iter(text.lines().map(|line| format!("{}\n", line.trim())));
+        let mut parts = text.split(CERTIFICATE_BEGIN);
+        let key = KeyPair::from_pem(parts.next().unwrap_or_default());
+        let key = key.ok().context("it does not begin with a CA's key")?;
+        let mut certificates = parts.map(|rest| format!("{CERTIFICATE_BEGIN}{rest}"));
+        let ca_pem = certificates.next().context("it has no CA's certificate")?;
+        Ok(Self {
+            links: certificates.collect(),
+            ..Self::from_pem_and_key(ca_pem, key)?
+        })
+    }
+
+    /// Has `previous` certify this CA's key, so that a client which trusts only that CA, or one of the
+    /// last before it, accepts this one's certificates.
+    pub fn linked_to(mut self, previous: &Self, cluster_id: &str) -> anyhow::Result<Self> {
+        // Another link may follow this one in a chain.
+        let mut params = ca_params(cluster_id, BasicConstraints::Unconstrained);
+        params.use_authority_key_identifier_extension = true;
+        let link = params.signed_by(self.issuer.key(), &previous.issuer)?;
+        let earlier = previous.links.iter().take(LINKS_MAX - 1).cloned();
+        self.links = std::iter::once(link.pem()).chain(earlier).collect();
+        Ok(self)
+    }
+
+    pub fn without_links(mut self) -> Self {
+        self.links.clear();
+        self
+    }
+
+    pub fn links(&self) -> Vec<CertificateDer<'static>> {
+        nube_tls::ca::certificates(&self.links.concat())
     }
 
     /// Builds an issuer, after checking that the certificate is an intact CA's and fits the key.
@@ -106,24 +147,31 @@ impl Issuer {
             keys_match,
             "the CA's certificate and key do not belong together"
         );
-        let fingerprint = hex::encode(Sha256::digest(&pem.contents));
         Ok(Self {
             issuer: rcgen::Issuer::from_ca_cert_pem(&ca_pem, key)?,
             ca_pem,
-            fingerprint,
+            ca_der: pem.contents.clone().into(),
+            links: Vec::new(),
             leaf: DAY,
         })
     }
 
     /// Whether the certificate in `path` has a valid signature of this CA.
     pub fn vouches_for(&self, path: &Path) -> anyhow::Result<bool> {
-        let read = |pem: &[u8]| x509_parser::pem::parse_x509_pem(pem).map(|(_, pem)| pem);
         let describe = || format!("reading {}", path.display());
-        let ca = read(self.ca_pem.as_bytes())?;
-        let leaf = read(&std::fs::read(path).with_context(describe)?).with_context(describe)?;
-        let ca = ca.parse_x509()?;
-        let leaf = leaf.parse_x509().with_context(describe)?;
-        Ok(leaf.verify_signature(Some(ca.public_key())).is_ok())
+        let text = std::fs::read(path).with_context(describe)?;
+        let (_, leaf) = x509_parser::pem::parse_x509_pem(&text).with_context(describe)?;
+        leaf.parse_x509().with_context(describe)?;
+        Ok(self.has_signed(&leaf.contents))
+    }
+
+    /// Whether a certificate in DER has a valid signature of this CA.
+    pub fn has_signed(&self, certificate: &[u8]) -> bool {
+        let parse = |der| x509_parser::parse_x509_certificate(der).ok();
+        let both = parse(&self.ca_der).zip(parse(certificate));
+        both.is_some_and(|((_, ca), (_, leaf))| {
+            leaf.verify_signature(Some(ca.public_key())).is_ok()
+        })
     }
 
     /// Sets the lifetime of agent and controller certificates. The default is one day.
@@ -138,7 +186,16 @@ impl Issuer {
 
     /// SHA-256 of the CA certificate's DER, in hex. Join tokens pin it.
     pub fn fingerprint(&self) -> String {
-        self.fingerprint.clone()
+        hex::encode(*self.id())
+    }
+
+    /// The fingerprint, as the state has it.
+    pub fn id(&self) -> Fingerprint {
+        nube_tls::ca::fingerprint(&self.ca_der).into()
+    }
+
+    pub fn ca_der(&self) -> &CertificateDer<'static> {
+        &self.ca_der
     }
 
     pub fn ca_pem(&self) -> &str {
@@ -251,6 +308,8 @@ impl Issuer {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;
+        // OpenSSL tells a cluster's CAs apart by it.
+        params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial());
         let lifetime = match role {
             Role::Operator => DAY * OPERATOR_DAYS as u32,
@@ -259,6 +318,21 @@ impl Issuer {
         validity(&mut params, lifetime);
         Ok(params)
     }
+}
+
+/// All CAs of a cluster have one subject. A link is then self-issued in the sense of RFC 5280, so the
+/// limit on a chain's length does not count it.
+fn ca_params(cluster_id: &str, chain_length: BasicConstraints) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("Nube cluster {cluster_id}"));
+    params.is_ca = IsCa::Ca(chain_length);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.serial_number = Some(serial());
+    validity(&mut params, DAY * CA_DAYS);
+    params
 }
 
 /// Random, so that two certificates of one key differ; the top bits make it a

@@ -1,17 +1,26 @@
 //! Derives keys from the cluster secret, so that they need not be stored: guests' SSH host keys,
 //! generated key pairs and tokens. User-data must be stored and is encrypted. The secret is in one
 //! file on each controller, and never in the log, a snapshot or the store.
+//!
+//! The secret has generations. New records use the newest, and each record keeps its own. People's IDs,
+//! salts, the backups' folder and the keys of TPMs cannot change, so they come from the first.
 
-use std::path::Path;
+mod file;
 
-use anyhow::Context;
+use std::sync::Arc;
+
 use minicbor::bytes::ByteVec;
-use nube_types::{AccessKeyId, InstanceId, PrincipalId, ProjectId, RequestId, SshKeyId, WebhookId};
+use nube_state::cluster::secret::{Generation, GenerationId};
+use nube_state::{AccessKey, Instance, Operation, State};
+use nube_types::{
+    AccessKeyId, InstanceId, PrincipalId, ProjectId, RequestId, SshKeyId, TimestampMs, WebhookId,
+};
 use ring::rand::SecureRandom;
 use ring::{aead, hkdf, rand};
 use ssh_key::private::Ed25519Keypair;
 use ssh_key::{LineEnding, PrivateKey};
 
+pub use self::file::{GENERATIONS_MAX, Keyring, Line, SecretFile};
 use crate::auth::Permit;
 use crate::images::target::Owner;
 
@@ -19,8 +28,18 @@ const NONCE_BYTES: usize = 12;
 /// The length of an AWS secret access key: 40 characters, which are hexadecimal digits here.
 const SIGNING_SECRET_BYTES: usize = 20;
 
+/// No login, session or link lasts longer, so an older generation has signed nothing that is valid.
+const TOKEN_LIFE_MAX_MS: u64 = 31 * 86_400_000;
+
+/// One generation of the secret, which also leads to the others.
 #[derive(Clone)]
-pub struct Secret(std::sync::Arc<[u8; 32]>);
+pub struct Secret {
+    line: Line,
+    file: Arc<SecretFile>,
+    /// The generations after the first that were put to use, oldest first.
+    history: Arc<[Generation]>,
+    now: TimestampMs,
+}
 
 struct Length(usize);
 
@@ -32,38 +51,98 @@ impl hkdf::KeyType for Length {
 
 impl Secret {
     pub fn new(bytes: [u8; 32]) -> Self {
-        Self(std::sync::Arc::new(bytes))
+        let first = Line::new(bytes, false);
+        let later = Vec::new();
+        Self::first_of(Arc::new(SecretFile { first, later }))
     }
 
-    /// Reads the file that bootstrap wrote.
-    pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        Self::parse(text.trim()).with_context(|| path.display().to_string())
+    /// Returns a file's first generation, for use without a state.
+    pub fn first_of(file: Arc<SecretFile>) -> Self {
+        Self {
+            line: file.first,
+            file,
+            history: Arc::default(),
+            now: TimestampMs(0),
+        }
     }
 
-    /// Parses 64 hex digits and 8 check digits. Files of the first version have no check digits.
-    fn parse(text: &str) -> anyhow::Result<Self> {
-        let (digits, check) = text.split_at_checked(64).unwrap_or((text, ""));
-        let mut bytes = [0; 32];
-        hex::decode_to_slice(digits, &mut bytes).context("64 hexadecimal digits are needed")?;
-        let secret = Self::new(bytes);
-        anyhow::ensure!(
-            check.is_empty() || check == secret.check_digits(),
-            "its check digits do not fit: the cluster's secret is damaged; copy it from another \
-             controller"
-        );
-        Ok(secret)
+    /// Returns the generation that is in use in this state.
+    pub fn in_state(file: Arc<SecretFile>, state: &State) -> Self {
+        let secret = Self {
+            history: state.secret_generations.iter().copied().collect(),
+            now: state.time,
+            ..Self::first_of(file)
+        };
+        secret.generation(nube_state::cluster::secret::current(state))
     }
 
-    /// The file format, also sent to a joining controller.
+    /// The text of the file, which a joining controller gets too.
     pub fn text(&self) -> String {
-        hex::encode(self.0.as_ref()) + &self.check_digits()
+        self.file.to_string()
     }
 
-    fn check_digits(&self) -> String {
-        let hash = blake3::derive_key("nube cluster.secret check digits v1", self.0.as_ref());
-        hex::encode(&hash[..4])
+    /// Returns the name of this generation for a record.
+    pub fn id(&self) -> Option<GenerationId> {
+        Some(self.line.id).filter(|id| *id != self.file.first.id)
+    }
+
+    /// Returns the generation that a record names. A controller whose file lacks one stops.
+    pub fn generation(&self, id: Option<GenerationId>) -> Self {
+        let line = id.and_then(|id| self.file.find(id));
+        Self {
+            line: *line.unwrap_or(&self.file.first),
+            ..self.clone()
+        }
+    }
+
+    pub fn first(&self) -> Self {
+        self.generation(None)
+    }
+
+    /// Returns all generations, newest first.
+    pub fn all(&self) -> impl Iterator<Item = Self> {
+        let lines = self.file.lines().rev();
+        lines.map(|line| Self {
+            line: *line,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the generation of a record that was created at this time.
+    fn at(&self, created_at: TimestampMs) -> Self {
+        let generation = self
+            .history
+            .iter()
+            .rfind(|generation| generation.since < created_at);
+        self.generation(generation.map(|generation| generation.id))
+    }
+
+    /// Returns the generations whose tokens are valid, newest first.
+    pub(super) fn for_tokens(&self) -> impl Iterator<Item = Self> {
+        let honors_predecessor = |generation: &&Generation| {
+            !generation.is_after_leak && self.now.since_ms(generation.since) < TOKEN_LIFE_MAX_MS
+        };
+        let newest_first = || self.history.iter().rev();
+        let count = 1 + newest_first().take_while(honors_predecessor).count();
+        let ids = newest_first()
+            .map(|generation| Some(generation.id))
+            .chain([None]);
+        ids.take(count).map(|id| self.generation(id))
+    }
+
+    /// Returns the generation from which this public host key of an instance was derived.
+    pub fn with_host_key(&self, instance: InstanceId, public_key: &str) -> Option<Self> {
+        self.all()
+            .find(|secret| public_text(&secret.ssh_host_key(instance)) == public_key)
+    }
+
+    /// Returns the generation of an instance's keys and password. Its public host key names it.
+    pub fn of_instance(&self, instance: &Instance) -> Self {
+        if self.file.later.is_empty() {
+            return self.clone();
+        }
+        let found = self.with_host_key(instance.id, &instance.ssh_host_public_key);
+        found.unwrap_or_else(|| self.first())
     }
 
     /// The secret of a join token. It is derived from the request id, so a retry returns the same
@@ -76,7 +155,7 @@ impl Secret {
 
     /// HKDF (RFC 5869). `purpose` separates the domains of the derived keys.
     pub(super) fn derive(&self, purpose: &str, context: &[u8]) -> [u8; 32] {
-        let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"nube/v1").extract(self.0.as_ref());
+        let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"nube/v1").extract(&self.line.key);
         let info = [purpose.as_bytes(), &[0], context];
         let mut out = [0; 32];
         key.expand(&info, Length(32))
@@ -86,8 +165,9 @@ impl Secret {
     }
 
     /// The key of the connections between the two hosts of a move.
-    pub fn move_key(&self, operation: nube_types::OperationId) -> [u8; 32] {
-        self.derive("move", &operation.0.to_be_bytes())
+    pub fn move_key(&self, operation: &Operation) -> [u8; 32] {
+        self.at(operation.created_at)
+            .derive("move", &operation.id.0.to_be_bytes())
     }
 
     /// A guest's SSH host key. It is unique to the instance and stable across restarts.
@@ -98,12 +178,13 @@ impl Secret {
 
     /// Returns the key for TPM state. It is per project, because a restore makes a new instance.
     pub fn tpm_key(&self, project: ProjectId) -> [u8; 32] {
-        self.derive("tpm", &project.0.to_be_bytes())
+        self.first().derive("tpm", &project.0.to_be_bytes())
     }
 
     /// Encrypts a sleeping VM's memory.
-    pub fn sleep_key(&self, instance: InstanceId) -> [u8; 32] {
-        self.derive("sleep", &instance.0.to_be_bytes())
+    pub fn sleep_key(&self, instance: &Instance) -> [u8; 32] {
+        self.of_instance(instance)
+            .derive("sleep", &instance.id.0.to_be_bytes())
     }
 
     /// Encrypts the memory of one snapshot.
@@ -112,13 +193,25 @@ impl Secret {
     }
 
     /// Returns a Windows VM's first password.
-    pub fn password(&self, instance: InstanceId) -> String {
-        password_from(self.derive("password", &instance.0.to_be_bytes()))
+    pub fn password(&self, instance: &Instance) -> String {
+        password_from(
+            self.of_instance(instance)
+                .derive("password", &instance.id.0.to_be_bytes()),
+        )
     }
 
     /// A generated SSH key pair. Deriving it lets a retry return the same pair without storing it.
     /// The random key id is mixed in, because request ids appear in the audit log.
     pub fn generated_ssh_key(&self, _: &Permit, id: SshKeyId, request: RequestId) -> PrivateKey {
+        self.ssh_key(id, request)
+    }
+
+    /// The public half of [`Self::generated_ssh_key`], which needs no permit.
+    pub fn generated_public_key(&self, id: SshKeyId, request: RequestId) -> ssh_key::PublicKey {
+        self.ssh_key(id, request).public_key().clone()
+    }
+
+    fn ssh_key(&self, id: SshKeyId, request: RequestId) -> PrivateKey {
         let mut context = id.0.to_be_bytes().to_vec();
         context.extend_from_slice(&request.0);
         PrivateKey::from(Ed25519Keypair::from_seed(&self.derive("ssh-key", &context)))
@@ -134,11 +227,26 @@ impl Secret {
         base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes)
     }
 
+    /// Returns the secret of the key that a request has created, also for a retry after a rotation.
+    pub fn created_key_secret(
+        &self,
+        permit: &Permit,
+        key: &AccessKey,
+        request: RequestId,
+    ) -> String {
+        let derive = |secret: &Self| secret.access_key_secret(permit, key.id, request);
+        let mut candidates = self.all().map(|secret| derive(&secret));
+        let found = candidates.find(|text| super::hash(text) == key.secret_hash);
+        found.unwrap_or_else(|| derive(self))
+    }
+
     /// Returns the secret with which AWS clients sign as this key. Signature V4 needs the secret
     /// itself, and the key's own is stored only as a hash.
-    pub fn signing_secret(&self, key: &nube_state::AccessKey) -> String {
+    pub fn signing_secret(&self, key: &AccessKey) -> String {
         let context = [&key.id.0.to_be_bytes()[..], &key.secret_hash].concat();
-        hex::encode(&self.derive("aws-signing", &context)[..SIGNING_SECRET_BYTES])
+        hex::encode(
+            &self.at(key.created_at).derive("aws-signing", &context)[..SIGNING_SECRET_BYTES],
+        )
     }
 
     /// The key that signs a webhook's messages.
@@ -159,7 +267,8 @@ impl Secret {
         if sealed.is_empty() {
             return Some(Vec::new());
         }
-        self.decrypt("user-data", &project.0.to_be_bytes(), sealed)
+        self.all()
+            .find_map(|secret| secret.decrypt("user-data", &project.0.to_be_bytes(), sealed))
     }
 
     /// Encrypts a password hash or a secret of the site for the log.
@@ -169,7 +278,8 @@ impl Secret {
 
     pub fn open_text(&self, sealed: &[u8]) -> Result<String, String> {
         let clear = self
-            .decrypt("site", b"", sealed)
+            .all()
+            .find_map(|secret| secret.decrypt("site", b"", sealed))
             .and_then(|bytes| String::from_utf8(bytes).ok());
         clear.ok_or_else(|| "a stored secret cannot be decrypted; set it again".to_owned())
     }
@@ -189,17 +299,29 @@ impl Secret {
         )
     }
 
+    /// Returns whether one of a domain's TXT values is the project's proof. That of any generation
+    /// counts, because a proof is public, and is of use only to the domain's owner.
+    pub fn has_domain_proof(&self, project: ProjectId, domain: &str, texts: &[String]) -> bool {
+        self.all().any(|secret| {
+            let (_, value) = secret.domain_proof(project, domain);
+            texts.iter().any(|text| text.trim() == value)
+        })
+    }
+
     /// Returns what finds and opens the backups of a cluster, and of all that were restored from it.
     pub fn backup_owner(&self) -> Owner {
+        let key = |secret: Self| (secret.id(), secret.derive("cluster-backup", b""));
         Owner {
-            fingerprint: hex::encode(&self.derive("fingerprint", b"")[..8]),
-            key: self.derive("cluster-backup", b""),
+            fingerprint: hex::encode(&self.first().derive("fingerprint", b"")[..8]),
+            keys: self.all().map(key).collect(),
         }
     }
 
     /// Returns a person's ID. With a password, `issuer` is empty and `subject` is the address.
     pub fn person(&self, issuer: &str, subject: &str) -> PrincipalId {
-        let bytes = self.derive("person", format!("{issuer} {subject}").as_bytes());
+        let bytes = self
+            .first()
+            .derive("person", format!("{issuer} {subject}").as_bytes());
         PrincipalId(u64::from_be_bytes(std::array::from_fn(|at| bytes[at])))
     }
 
@@ -208,7 +330,8 @@ impl Secret {
     }
 
     pub(super) fn open_session(&self, cluster: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-        self.decrypt("session", cluster.as_bytes(), sealed)
+        self.for_tokens()
+            .find_map(|secret| secret.decrypt("session", cluster.as_bytes(), sealed))
     }
 
     fn sealing_key(&self, purpose: &str) -> aead::LessSafeKey {
@@ -290,6 +413,74 @@ mod test {
         assert_ne!(text(&a, 7), text(&b, 7));
         let private = private_text(&a.ssh_host_key(InstanceId(7)));
         assert!(private.starts_with("-----BEGIN OPENSSH PRIVATE KEY-----"));
+    }
+
+    fn rotated(state: &mut State, file: &mut SecretFile, is_after_leak: bool) -> Secret {
+        let line = Line::new(::rand::random(), is_after_leak);
+        file.later.push(line);
+        nube_state::cluster::secret::begin_generation(state, line.id, is_after_leak);
+        Secret::in_state(Arc::new(file.clone()), state)
+    }
+
+    #[test]
+    fn a_rotation_keeps_ids_and_sealed_values_and_only_a_leak_ends_tokens() {
+        let (first, mut state) = (Secret::new([1; 32]), State::default());
+        let mut file = SecretFile::clone(&first.file);
+        let (sealed, session) = (first.seal_text("old"), first.seal_session("c", b"old"));
+
+        let second = rotated(&mut state, &mut file, false);
+        assert!(second.open_session("c", &session).is_some());
+        assert!(
+            first
+                .open_text(&second.seal_text("new"))
+                .is_err_and(|cause| cause.contains("decrypted"))
+        );
+        let mut later = state.clone();
+        later.time = TimestampMs(TOKEN_LIFE_MAX_MS);
+        assert_eq!(
+            Secret::in_state(Arc::clone(&second.file), &later).open_session("c", &session),
+            None
+        );
+
+        let third = rotated(&mut state, &mut file, true);
+        assert_eq!(third.open_session("c", &session), None);
+        assert_eq!(
+            third.open_session("c", &second.seal_session("c", b"old")),
+            None
+        );
+        assert!(
+            third
+                .open_session("c", &third.seal_session("c", b"new"))
+                .is_some()
+        );
+        assert_eq!(third.open_text(&sealed).as_deref(), Ok("old"));
+        assert_eq!(third.person("", "ann"), first.person("", "ann"));
+        assert_eq!(third.tpm_key(ProjectId(1)), first.tpm_key(ProjectId(1)));
+        assert_eq!(
+            third.backup_owner().fingerprint,
+            first.backup_owner().fingerprint
+        );
+    }
+
+    #[test]
+    fn the_file_survives_an_editor_but_not_the_loss_of_its_mark() {
+        let mut file = SecretFile::clone(&Secret::new([1; 32]).file);
+        rotated(&mut State::default(), &mut file, true);
+        let text = file.to_string();
+        let edited = format!("\n {} \r\n\r\n", text.replace('\n', "\r\n"));
+        assert_eq!(
+            edited.parse::<SecretFile>().expect("valid").to_string(),
+            text
+        );
+        let error = text
+            .replace(" after-leak", "")
+            .parse::<SecretFile>()
+            .err()
+            .expect("damaged");
+        assert!(
+            format!("{error:#}").starts_with("line 2: its check digits"),
+            "{error:#}"
+        );
     }
 
     #[test]

@@ -86,6 +86,7 @@ fn certificate(role: Role) -> Credentials {
         installation: 0,
         expires_s: u64::MAX,
         begins_s: 0,
+        signer: None,
     })
 }
 

@@ -1,5 +1,5 @@
-//! Server and client TLS, with the cluster's CA as the only root. The identity can be renewed while
-//! connections are open. TLS 1.3 only.
+//! Server and client TLS, with the cluster's CA as the only root. The identity and the CA can be
+//! replaced while connections are open. TLS 1.3 only.
 
 mod late;
 mod names;
@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_tls::{ALPN, Dialer, Files, Identity, provider};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::ServerConfig;
+use rustls::server::NoServerSessionStorage;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::Channel;
 
 use self::late::LateAgents;
 pub use self::names::{FromAcme, certified};
 pub use self::stored::stored;
+use crate::auth::authority::Authorities;
 use crate::config::Config;
 
 /// The ALPN name of HTTP/1.1. The API's port accepts it only to say that it serves gRPC.
@@ -29,6 +30,7 @@ pub const ACME: &[u8] = b"acme-tls/1";
 #[derive(Clone)]
 pub struct Tls {
     identity: Arc<Identity>,
+    authorities: Arc<Authorities>,
     acceptor: TlsAcceptor,
     console: TlsAcceptor,
     dialer: Dialer,
@@ -38,14 +40,18 @@ pub struct Tls {
 impl Tls {
     /// Reads the files that the config names.
     pub fn load(config: &Config) -> anyhow::Result<Self> {
+        let authorities = Arc::new(Authorities::load(config)?);
         let identity = Identity::load(Files {
             ca: config.ca.clone(),
             certificate: config.certificate.clone(),
             key: config.key.clone(),
         })?;
-        let certificates = Arc::new(names::Certificates::load(Arc::clone(&identity), config)?);
-        let api = server(&identity, config, Arc::clone(&certificates))?;
+        identity.set_anchors(authorities.now().anchors());
+        let certificates = names::Certificates::load(&identity, &authorities, config)?;
+        let certificates = Arc::new(certificates);
+        let api = server(&authorities, config, Arc::clone(&certificates))?;
         Ok(Self {
+            authorities,
             certificates,
             console: TlsAcceptor::from(Arc::new(console(&api)?)),
             acceptor: TlsAcceptor::from(Arc::new(api)),
@@ -57,6 +63,16 @@ impl Tls {
     /// The shared identity. Renewal replaces its certificate.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
+    }
+
+    pub fn authorities(&self) -> &Authorities {
+        &self.authorities
+    }
+
+    /// Returns whether this controller's own certificate is from the CA in use.
+    pub fn is_signed_by_current(&self) -> bool {
+        let authority = self.authorities.now();
+        authority.current.has_signed(&self.identity.certificate())
     }
 
     pub fn present(&self, certificates: FromAcme) {
@@ -97,17 +113,13 @@ fn console(api: &ServerConfig) -> anyhow::Result<ServerConfig> {
 /// authorization layer decides. A presented certificate must be a valid client certificate of the
 /// CA, except as in [`LateAgents`].
 fn server(
-    identity: &Identity,
+    authorities: &Arc<Authorities>,
     config: &Config,
     resolver: Arc<names::Certificates>,
 ) -> anyhow::Result<ServerConfig> {
-    let mut roots = RootCertStore::empty();
-    roots.add(identity.ca().clone())?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
-        .allow_unauthenticated()
-        .build()?;
     let verifier = Arc::new(LateAgents {
-        strict: verifier,
+        first: Arc::clone(&authorities.now().verifier),
+        authorities: Arc::clone(authorities),
         cluster_id: config.cluster_id.clone(),
     });
     let mut config = ServerConfig::builder_with_provider(provider())

@@ -60,7 +60,10 @@ impl Token {
             _ => Self::Invitation((None, id)),
         };
         // Signing again checks the tag, and also rejects an unknown kind or trailing bytes.
-        super::is_same(&token.sign(secret, cluster), text).then_some(token)
+        let mut signers = secret.for_tokens();
+        signers
+            .any(|signer| super::is_same(&token.sign(&signer, cluster), text))
+            .then_some(token)
     }
 }
 

@@ -4,8 +4,9 @@
 //! TARGET/nube-FINGERPRINT/sha256/DIGEST        the state of each backup, images and disk backups
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.json the list that makes a backup complete, written last
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.sealed  the list of an encrypted backup
+//! TARGET/nube-FINGERPRINT/backups/TIME_MS.GENERATION.sealed  the same, after a rotation of the secret
 //! ```
-//! The fingerprint is that of the cluster secret, so several clusters can share a target. The files of
+//! The fingerprint is that of the cluster's first secret, so several clusters can share a target. The files of
 //! an encrypted backup have a keyed hash of their digest as their name.
 
 mod cipher;
@@ -19,7 +20,9 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use nube_os::s3::Credentials;
-use nube_state::Blob;
+use nube_state::cluster::backup_schedule::Plan;
+use nube_state::cluster::secret::{self, GenerationId};
+use nube_state::{Blob, State};
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
@@ -61,35 +64,43 @@ pub struct List {
 /// What a cluster's secret gives to find and read its backups.
 pub struct Owner {
     pub fingerprint: String,
-    pub key: [u8; 32],
+    /// The key of each generation of the secret, newest first.
+    pub keys: Vec<(Option<GenerationId>, [u8; 32])>,
 }
 
-/// How a backup is stored. A target has both forms until the backups of an earlier plan expire.
+/// How a backup is stored. A target has several forms until the backups of an earlier plan expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Plain,
-    Encrypted,
+    /// Its key is from this generation of the secret.
+    Encrypted(Option<GenerationId>),
 }
 
 impl Form {
-    pub fn of(plan: &nube_state::cluster::backup_schedule::Plan) -> Self {
+    /// Returns the form of the next backup.
+    pub fn of(plan: &Plan, state: &State) -> Self {
         match plan.is_encrypted {
-            true => Self::Encrypted,
+            true => Self::Encrypted(secret::current(state)),
             false => Self::Plain,
         }
     }
 
-    fn other(self) -> Self {
+    fn list_suffix(self) -> String {
         match self {
-            Self::Plain => Self::Encrypted,
-            Self::Encrypted => Self::Plain,
+            Self::Plain => "json".to_owned(),
+            Self::Encrypted(None) => "sealed".to_owned(),
+            Self::Encrypted(Some(GenerationId(id))) => format!("{id:016x}.sealed"),
         }
     }
 
-    fn list_suffix(self) -> &'static str {
-        match self {
-            Self::Plain => ".json",
-            Self::Encrypted => ".sealed",
+    fn parse(suffix: &str) -> Option<Self> {
+        match suffix {
+            "json" => Some(Self::Plain),
+            "sealed" => Some(Self::Encrypted(None)),
+            _ => {
+                let id = u64::from_str_radix(suffix.strip_suffix(".sealed")?, 16).ok()?;
+                Some(Self::Encrypted(Some(GenerationId(id))))
+            }
         }
     }
 }
@@ -103,13 +114,14 @@ pub struct Listed {
 
 impl Listed {
     fn path(self) -> object_store::path::Path {
-        format!("{LISTS}/{}{}", self.time_ms, self.form.list_suffix()).into()
+        format!("{LISTS}/{}.{}", self.time_ms, self.form.list_suffix()).into()
     }
 
     fn parse(file_name: &str) -> Option<Self> {
-        [Form::Plain, Form::Encrypted].into_iter().find_map(|form| {
-            let time_ms = file_name.strip_suffix(form.list_suffix())?.parse().ok()?;
-            Some(Self { time_ms, form })
+        let (time_ms, suffix) = file_name.split_once('.')?;
+        Some(Self {
+            time_ms: time_ms.parse().ok()?,
+            form: Form::parse(suffix)?,
         })
     }
 }
@@ -117,7 +129,7 @@ impl Listed {
 /// One cluster's folder in a target.
 pub struct Target {
     files: Blobs,
-    cipher: Cipher,
+    ciphers: Vec<(Form, Cipher)>,
 }
 
 /// Parses a digest from a [`List`].
@@ -205,10 +217,37 @@ impl Target {
             }
             (Location::Bucket { .. }, None) => bail!("a bucket needs --s3-endpoint"),
         };
+        let keys = owner.keys.iter();
+        let ciphers =
+            keys.map(|(generation, key)| (Form::Encrypted(*generation), Cipher::new(*key)));
         Ok(Self {
             files,
-            cipher: Cipher::new(owner.key),
+            ciphers: ciphers.collect(),
         })
+    }
+
+    /// Returns `None` for the plain form.
+    fn cipher(&self, form: Form) -> anyhow::Result<Option<&Cipher>> {
+        let found = self.ciphers.iter().find(|(own_form, _)| *own_form == form);
+        ensure!(
+            found.is_some() || form == Form::Plain,
+            "it was encrypted after the cluster secret was replaced; use the file that `cloudctl \
+             cluster rotate-secret` has saved"
+        );
+        Ok(found.map(|(_, cipher)| cipher))
+    }
+
+    /// Returns the forms in which a file may be stored, beginning with this one. A file that the cluster
+    /// has lost was not copied again when the form changed.
+    fn forms(&self, preferred: Form) -> impl Iterator<Item = Form> {
+        let all = self
+            .ciphers
+            .iter()
+            .map(|(form, _)| *form)
+            .chain([Form::Plain]);
+        [preferred]
+            .into_iter()
+            .chain(all.filter(move |form| *form != preferred))
     }
 
     /// Returns the complete backups, oldest first.
@@ -228,8 +267,8 @@ impl Target {
     pub async fn list(&self, backup: Listed) -> anyhow::Result<List> {
         let path = backup.path();
         let mut text = cipher::data(self.files.store.get(&path).await?.bytes().await?);
-        if backup.form == Form::Encrypted {
-            text = self.cipher.decrypt(path.as_ref(), text).await?;
+        if let Some(cipher) = self.cipher(backup.form)? {
+            text = cipher.decrypt(path.as_ref(), text).await?;
         }
         serde_json::from_slice(&cipher::collect(text).await?)
             .with_context(|| format!("{path} is damaged"))
@@ -239,30 +278,29 @@ impl Target {
     pub async fn complete(&self, backup: Listed, list: &List) -> anyhow::Result<()> {
         let path = backup.path();
         let mut text = serde_json::to_vec(list)?;
-        if backup.form == Form::Encrypted {
-            text = cipher::collect(self.cipher.encrypt(path.as_ref(), cipher::data(text))).await?;
+        if let Some(cipher) = self.cipher(backup.form)? {
+            text = cipher::collect(cipher.encrypt(path.as_ref(), cipher::data(text))).await?;
         }
         self.files.store.put(&path, text.into()).await?;
         Ok(())
     }
 
-    fn name(&self, form: Form, sha256: &[u8; 32]) -> [u8; 32] {
-        match form {
-            Form::Plain => *sha256,
-            Form::Encrypted => self.cipher.name(sha256),
-        }
+    fn name(&self, form: Form, sha256: &[u8; 32]) -> anyhow::Result<[u8; 32]> {
+        Ok(self
+            .cipher(form)?
+            .map_or(*sha256, |cipher| cipher.name(sha256)))
     }
 
     /// Returns the name and the size that a file has in the target.
-    fn as_stored(&self, form: Form, file: &Blob) -> Blob {
+    fn as_stored(&self, form: Form, file: &Blob) -> anyhow::Result<Blob> {
         let size_bytes = match form {
             Form::Plain => file.size_bytes,
-            Form::Encrypted => cipher::encrypted_bytes(file.size_bytes),
+            Form::Encrypted(_) => cipher::encrypted_bytes(file.size_bytes),
         };
-        Blob {
-            sha256: self.name(form, &file.sha256),
+        Ok(Blob {
+            sha256: self.name(form, &file.sha256)?,
             size_bytes,
-        }
+        })
     }
 
     async fn stored_sizes(&self) -> anyhow::Result<BTreeMap<[u8; 32], u64>> {
@@ -273,45 +311,49 @@ impl Target {
     }
 
     /// Returns the `files` that are absent in this form or have the wrong size.
-    pub async fn missing(&self, form: Form, mut files: Vec<Blob>) -> anyhow::Result<Vec<Blob>> {
+    pub async fn missing(&self, form: Form, files: Vec<Blob>) -> anyhow::Result<Vec<Blob>> {
         let sizes = self.stored_sizes().await?;
-        files.retain(|file| {
-            let stored = self.as_stored(form, file);
-            sizes.get(&stored.sha256) != Some(&stored.size_bytes)
-        });
-        Ok(files)
+        let mut missing = Vec::new();
+        for file in files {
+            let stored = self.as_stored(form, &file)?;
+            if sizes.get(&stored.sha256) != Some(&stored.size_bytes) {
+                missing.push(file);
+            }
+        }
+        Ok(missing)
     }
 
     /// Stores a stream as a file, which appears only if its digest is right.
     pub async fn store(&self, form: Form, file: &Blob, data: Data) -> anyhow::Result<()> {
-        if form == Form::Plain {
+        let Some(cipher) = self.cipher(form)? else {
             return copy(&self.files, file, data).await;
-        }
-        let stored = self.as_stored(form, file);
-        let encrypted = self
-            .cipher
-            .encrypt(&hex::encode(stored.sha256), verified(data, file.sha256));
+        };
+        let stored = self.as_stored(form, file)?;
+        let encrypted = cipher.encrypt(&hex::encode(stored.sha256), verified(data, file.sha256));
         let upload = self.files.upload(stored.sha256, stored.size_bytes).await?;
         fill(upload.with_any_digest(), encrypted).await
     }
 
     async fn read_form(&self, form: Form, sha256: &[u8; 32]) -> anyhow::Result<Data> {
-        let name = self.name(form, sha256);
+        let name = self.name(form, sha256)?;
         let data = self.files.read(&name, 0).await?.err_into().boxed();
-        match form {
-            Form::Plain => Ok(data),
-            Form::Encrypted => self.cipher.decrypt(&hex::encode(name), data).await,
+        match self.cipher(form)? {
+            None => Ok(data),
+            Some(cipher) => cipher.decrypt(&hex::encode(name), data).await,
         }
     }
 
-    /// Reads a file, in the other form if it exists only in that. The caller checks its digest.
+    /// Reads a file, in another form if it exists only in that. The caller checks its digest.
     pub async fn read(&self, form: Form, sha256: &[u8; 32]) -> anyhow::Result<Data> {
-        match self.read_form(form, sha256).await {
-            Err(error) if matches!(error.downcast_ref(), Some(BlobError::Absent(_))) => {
-                self.read_form(form.other(), sha256).await
+        let is_absent =
+            |error: &anyhow::Error| matches!(error.downcast_ref(), Some(BlobError::Absent(_)));
+        let mut result = self.read_form(form, sha256).await;
+        for other in Vec::from_iter(self.forms(form).skip(1)) {
+            if result.as_ref().is_err_and(is_absent) {
+                result = self.read_form(other, sha256).await;
             }
-            result => result,
         }
+        result
     }
 
     /// Reads the target's copy of a file, and returns whether it exists and has the right digest.
@@ -339,9 +381,9 @@ impl Target {
         for backup in kept {
             let list = self.list(*backup).await?;
             for file in list.files.iter().chain([&list.state]) {
-                // A file that the cluster has lost was not copied again when the form changed.
                 let sha256 = digest(file)?;
-                let names = [backup.form, backup.form.other()].map(|form| self.name(form, &sha256));
+                let names = self.forms(backup.form).map(|form| self.name(form, &sha256));
+                let names = names.collect::<Result<Vec<_>, _>>()?;
                 needed.extend(names.into_iter().find(|name| stored.contains_key(name)));
             }
         }

@@ -45,7 +45,7 @@ pub async fn open(
     credentials_sealed: &[u8],
 ) -> anyhow::Result<Account> {
     let text = context
-        .secret
+        .secret()
         .open_text(credentials_sealed)
         .map_err(anyhow::Error::msg)?;
     Ok(builder
@@ -74,14 +74,14 @@ pub async fn register(
     Ok((
         account,
         context
-            .secret
+            .secret()
             .seal_text(&serde_json::to_string(&credentials)?),
     ))
 }
 
 fn external_key(context: &Context, binding: &AcmeBinding) -> anyhow::Result<ExternalAccountKey> {
     let encoded = context
-        .secret
+        .secret()
         .open_text(&binding.hmac_key_sealed)
         .map_err(anyhow::Error::msg)?;
     Ok(ExternalAccountKey::new(

@@ -138,5 +138,5 @@ async fn order(
         "the authority could not validate {name}, whose port 443 must lead to a controller"
     );
     let (chain, key) = acme::finish(&mut order, &failed).await?;
-    Ok(OrderStep::Issued(chain, context.secret.seal_text(&key)))
+    Ok(OrderStep::Issued(chain, context.secret().seal_text(&key)))
 }

@@ -94,7 +94,7 @@ async fn back_up(
     term: u64,
 ) -> anyhow::Result<()> {
     let plan = &schedule.plan;
-    let form = Form::of(plan);
+    let form = Form::of(plan, &context.views.now());
     // Once the folder has had a backup, a new one would be made on an empty mount point.
     let target =
         replication::backup_target::open(context, plan, schedule.last_backup_at.is_none())?;
@@ -107,6 +107,11 @@ async fn back_up(
     let early_files = intact_files(&context.views.now());
     copy_missing(context, &target, form, early_files).await?;
     let state = context.read().await?;
+    // A state with a newer secret must not be stored under an older one, which may have leaked.
+    anyhow::ensure!(
+        Form::of(plan, &state) == form,
+        "the cluster secret was replaced during this backup; the next one uses the new secret"
+    );
     let files = intact_files(&state);
     // The list also names damaged files, because the target may hold their last good copy.
     let listed_files = upload::stored(&state);

@@ -43,7 +43,7 @@ pub async fn beat(context: &Context, last_error: &watch::Sender<Option<String>>)
 }
 
 async fn call(context: &Context, url_sealed: &[u8]) -> Result<(), String> {
-    let url = outbound::parse_url(&context.secret.open_text(url_sealed)?)?;
+    let url = outbound::parse_url(&context.secret().open_text(url_sealed)?)?;
     // Only a cluster admin can set the URL, so it may lead into an internal network.
     let client = outbound::client(&url, None).await?;
     let status = client

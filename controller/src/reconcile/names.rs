@@ -110,7 +110,7 @@ impl Queue for Checks {
                 renew_if_due(context, &resolver, &proxy, settings, &claim).await,
             ),
             Ok(false) => {
-                let (record, value) = context.secret.domain_proof(claim.project, &claim.name);
+                let (record, value) = context.secret().domain_proof(claim.project, &claim.name);
                 let cause = format!(
                     "the TXT record {record} with the value {value} is gone; create it again"
                 );
@@ -137,12 +137,10 @@ async fn has_proof(
     if !claim.is_custom {
         return Ok(true);
     }
-    let (record, value) = context.secret.domain_proof(claim.project, &claim.name);
-    Ok(resolver
-        .texts(&record)
-        .await?
-        .iter()
-        .any(|text| text.trim() == value))
+    let secret = context.secret();
+    let (record, _) = secret.domain_proof(claim.project, &claim.name);
+    let texts = resolver.texts(&record).await?;
+    Ok(secret.has_domain_proof(claim.project, &claim.name, &texts))
 }
 
 /// Returns a name that leads to the proxy.
@@ -256,7 +254,7 @@ async fn order(
     let failed = "the authority could not validate the name, whose port 80 must lead to the proxy";
     let (chain, key) = acme::finish(&mut order, failed).await?;
     crate::auth::tls::stored(
-        &context.secret,
+        &context.secret(),
         name,
         &chain,
         &key,

@@ -247,7 +247,7 @@ fn due(context: &Context) -> Vec<Command> {
     let avoid = |request: &Request| context.agents.to_avoid(request);
     let mut identify = || {
         let id = InstanceId(rand::random());
-        (id, secret::public_text(&context.secret.ssh_host_key(id)))
+        (id, secret::public_text(&context.secret().ssh_host_key(id)))
     };
     let step = |group| next_step(&state, group, &context.hosts, &avoid, &mut identify);
     state.scaling_groups.iter().filter_map(step).collect()

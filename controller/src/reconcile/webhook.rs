@@ -74,14 +74,15 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
         "content": summary,
         "allowed_mentions": { "parse": [] },
     });
-    let url = state
-        .webhooks
-        .get(&webhook)
-        .map(|stored| stored.spec.url.clone());
+    let stored = state.webhooks.get(&webhook);
+    let url = stored.map(|stored| stored.spec.url.clone());
+    let secret = context
+        .secret()
+        .generation(stored.and_then(|stored| stored.generation));
     Message {
         url: url.unwrap_or_default(),
         targets: Targets::from_state(state),
-        key: context.secret.webhook_key(webhook_id),
+        key: secret.webhook_key(webhook_id),
         id: format!("msg_{}_{index}_{position}", webhook_id.hex()),
         body: body.to_string(),
     }

@@ -15,7 +15,7 @@ pub fn open(context: &Context, plan: &Plan, may_create: bool) -> anyhow::Result<
         .check_apart(endpoint, &context.config)
         .map_err(anyhow::Error::msg)?;
     let s3 = plan.s3.as_ref().map(|s3| {
-        let key = context.secret.open_text(&s3.secret_sealed);
+        let key = context.secret().open_text(&s3.secret_sealed);
         anyhow::Ok(S3 {
             endpoint: s3.endpoint.clone(),
             region: s3.region.clone(),
@@ -26,6 +26,6 @@ pub fn open(context: &Context, plan: &Plan, may_create: bool) -> anyhow::Result<
             sends_checksums: s3.sends_checksums,
         })
     });
-    let owner = context.secret.backup_owner();
+    let owner = context.secret().backup_owner();
     Target::open(&location, s3.transpose()?, &owner, may_create)
 }

@@ -119,7 +119,9 @@ async fn copy_from_backups(context: &Context, file: &Blob) -> anyhow::Result<()>
     let schedule = backup_schedule::current(&context.views.now()).cloned();
     let plan = schedule.context("there is no schedule")?.plan;
     let backups = super::backup_target::open(context, &plan, false)?;
-    let data = backups.read(target::Form::of(&plan), &file.sha256).await?;
+    let data = backups
+        .read(target::Form::of(&plan, &context.views.now()), &file.sha256)
+        .await?;
     target::copy(&context.blobs, file, data).await
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use nube_state::State;
+use nube_state::cluster::ca::{self, Stage};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
@@ -125,7 +126,7 @@ where
         Box::pin(async move {
             let connection = call.connection.clone();
             let certificate = match &call.credentials {
-                Credentials::Certificate(identity) => Some(identity.actor()),
+                Credentials::Certificate(identity) => Some(identity.clone()),
                 _ => None,
             };
             let decided = decide(&context, call).await;
@@ -133,7 +134,7 @@ where
             // Count the connection against its holder's limit.
             let holder = match &decided {
                 // Calling a public method does not authenticate the connection.
-                Ok(Passed::Nobody) => certificate,
+                Ok(Passed::Nobody) => certificate.as_ref().map(Identity::actor),
                 Ok(Passed::Process(identity)) => Some(identity.actor()),
                 Ok(Passed::Caller(caller, _)) => Some(caller.actor.clone()),
                 Err(_) => None,
@@ -158,13 +159,14 @@ where
                     observe::caller(&caller.actor);
                     let holds = revocation::holds(&context, &caller);
                     request.extensions_mut().insert(*caller);
+                    certificate.map(|identity| request.extensions_mut().insert(identity));
                     permit.map(|permit| request.extensions_mut().insert(permit));
                     let request = width::limit(request)
                         .map(|body| RevocableBody::request(body, Arc::clone(&holds)));
                     let mut response = warning::attach(inner.call(request)).await?;
-                    response
-                        .headers_mut()
-                        .extend(controllers(&context.views.now()));
+                    let state = context.views.now();
+                    response.headers_mut().extend(controllers(&state));
+                    response.headers_mut().extend(cas(&context, &state));
                     return Ok(response.map(|body| RevocableBody::response(body, holds)));
                 }
                 Err(status) => return Ok(refuse(Body::new(request.into_body()), &status)),
@@ -181,6 +183,19 @@ fn controllers(state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
     Some((
         http::HeaderName::from_static(nube_proto::CONTROLLERS_METADATA),
         list,
+    ))
+}
+
+/// The header from which clients learn of a new CA. After a leak they must not, because the old CA
+/// vouches for the connection.
+fn cas(context: &Context, state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
+    ca::last(state)
+        .filter(|rotation| !rotation.is_after_leak && rotation.stage != Stage::Controllers)?;
+    let authority = context.tls.authorities().now();
+    let fingerprints = Vec::from_iter(authority.for_clients().map(|ca| ca.fingerprint()));
+    Some((
+        http::HeaderName::from_static(nube_proto::CA_METADATA),
+        fingerprints.join(",").try_into().ok()?,
     ))
 }
 
@@ -241,14 +256,20 @@ impl Call {
         };
         let info = request.extensions().get::<TlsConnectInfo<Connection>>();
         let certificate = info.and_then(|info| {
-            let parse = || identity::from_chain(&info.peer_certs()?, &context.config.cluster_id);
+            let parse = || {
+                let chain = info.peer_certs()?;
+                Some(Identity {
+                    signer: context.tls.authorities().now().signer(chain.first()?),
+                    ..identity::from_chain(&chain, &context.config.cluster_id)?
+                })
+            };
             info.get_ref().identity(parse)
         });
         let credentials = match (text("authorization"), certificate) {
             // Set only in process, after a signature was verified.
             _ if let Some(signed) = request.extensions().get::<Credentials>() => signed.clone(),
             (Some(header), _) => {
-                session::from_header(&context.secret, &context.config.cluster_id, &header)
+                session::from_header(&context.secret(), &context.config.cluster_id, &header)
                     .unwrap_or_else(|| Credentials::from_header(&header))
             }
             (None, Some(identity)) => Credentials::Certificate(identity),

@@ -24,7 +24,7 @@ impl Connected {
         let credentials = Credentials::Token(key.id, key.secret_hash);
         let services = Arc::clone(&self.services);
         Some(Signer {
-            secret: self.context.secret.signing_secret(key),
+            secret: self.context.secret().signing_secret(key),
             project: key
                 .project
                 .or(state.cluster.map(|cluster| cluster.default_project))?,

@@ -4,7 +4,10 @@
 use futures::{StreamExt, TryStreamExt};
 use nube_consensus::PeerHello;
 use nube_proto::peer::v1::peer_service_server::PeerService;
-use nube_proto::peer::v1::{CheckFileRequest, CheckFileResponse};
+use nube_proto::peer::v1::{
+    CheckCaRequest, CheckCaResponse, CheckFileRequest, CheckFileResponse, StageKeysRequest,
+    StageKeysResponse,
+};
 use nube_proto::peer::v1::{
     FetchFileRequest, FileChunk, ForwardRequest, ForwardResponse, GetVersionRequest,
     GetVersionResponse, InstallSnapshotResponse, KeepFileRequest, KeepFileResponse, PeerMessages,
@@ -15,7 +18,7 @@ use nube_state::{Blob, codec};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::identity;
-use crate::context::SharedContext;
+use crate::context::{SharedContext, keys};
 use crate::replica::peer::{directory, forward};
 use crate::replica::propose;
 use crate::replication;
@@ -154,6 +157,22 @@ impl PeerService for Service {
         self.check_removed(member_of(&request)?)?;
         Ok(Response::new(crate::replica::peer::versions::own(
             &self.context.config.data_dir,
+        )))
+    }
+
+    async fn stage_keys(&self, request: Request<StageKeysRequest>) -> Reply<StageKeysResponse> {
+        self.check_removed(member_of(&request)?)?;
+        keys::stage_here(&self.context, request.into_inner()).await?;
+        Ok(Response::new(StageKeysResponse {}))
+    }
+
+    async fn check_ca(&self, request: Request<CheckCaRequest>) -> Reply<CheckCaResponse> {
+        self.check_removed(member_of(&request)?)?;
+        let fingerprint = <[u8; 32]>::try_from(&request.get_ref().fingerprint[..]);
+        let fingerprint = fingerprint.map_err(|_| status::invalid("fingerprint", "32 bytes"))?;
+        Ok(Response::new(keys::check_here(
+            &self.context,
+            fingerprint.into(),
         )))
     }
 

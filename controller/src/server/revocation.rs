@@ -8,12 +8,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Interval, interval_at};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::auth::{BAD_KEY, Caller};
+use super::listener::Incoming;
+use crate::auth::{BAD_KEY, Caller, identity};
 use crate::context::SharedContext;
 use crate::wire::status;
 
@@ -51,6 +53,26 @@ pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
         let is_stale = caller.certificate.is_none() && progress.is_stalled(state.index);
         !is_stale && caller.is_still_valid(&state)
     })
+}
+
+/// Closes each connection as soon as its certificate's CA counts as leaked.
+pub(super) fn close_after_leak(incoming: Incoming, context: SharedContext) -> Incoming {
+    Box::pin(incoming.inspect_ok(move |stream| {
+        let (guarded, session) = stream.get_ref();
+        let Some((leaf, chain)) = session.peer_certificates().and_then(<[_]>::split_first) else {
+            return;
+        };
+        let (leaf, chain) = (leaf.clone(), chain.to_vec());
+        let claimed = identity::from_certificate(&leaf, &context.config.cluster_id);
+        let role = claimed.map(|claimed| claimed.role);
+        let mut authority = context.tls.authorities().watch();
+        guarded.connection().close_when(async move {
+            // The sender lives as long as the process.
+            let _ = authority
+                .wait_for(|authority| !authority.admits(role, &leaf, &chain))
+                .await;
+        });
+    }))
 }
 
 /// Decides how the end is reported.

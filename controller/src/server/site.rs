@@ -85,7 +85,10 @@ fn load(context: &Context, name: &str, certificate: Certificate) -> anyhow::Resu
     let issued = certificate.issued.map(|(chain, key)| {
         certified(
             &chain,
-            &context.secret.open_text(&key).map_err(anyhow::Error::msg)?,
+            &context
+                .secret()
+                .open_text(&key)
+                .map_err(anyhow::Error::msg)?,
         )
     });
     Ok(FromAcme {

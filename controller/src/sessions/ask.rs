@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use nube_proto::agent::v1::open_stream::Kind;
-use nube_proto::agent::v1::{Inventory, InventoryTarget};
+use nube_proto::agent::v1::{Inventory, InventoryTarget, SpeedTarget, ZerosTarget};
+use nube_proto::v1::NodeSpeed;
 use nube_types::{InstanceId, NodeId, ProjectId};
 use tonic::Status;
 
@@ -27,6 +28,34 @@ impl Agents {
             INVENTORY_DEADLINE,
         )
         .await
+    }
+
+    /// Has a host measure itself, and then times what it sends to this controller.
+    pub async fn measure(&self, node: NodeId) -> Result<NodeSpeed, Status> {
+        /// The host needs about five seconds, and an emulated one with a slow disk ten times as long.
+        const MEASURING_MAX: Duration = Duration::from_secs(120);
+        const TRANSFER: Duration = Duration::from_secs(2);
+        let place = (node, ProjectId(0), InstanceId(0));
+        let speed: NodeSpeed = self
+            .ask_guest(place, Kind::Speed(SpeedTarget {}), MEASURING_MAX)
+            .await?;
+        let mut zeros = self
+            .open_stream_to(place, Kind::Zeros(ZerosTarget {}), Duration::ZERO)
+            .await?;
+        let mut bytes = 0;
+        let counting = async {
+            while let Some(FromGuest::Data(data)) = zeros.up.next().await.transpose()? {
+                bytes += data.len();
+            }
+            Err(Status::unavailable("the host has ended the measurement"))
+        };
+        tokio::time::timeout(TRANSFER, counting)
+            .await
+            .unwrap_or(Ok(()))?;
+        Ok(NodeSpeed {
+            network_mib_per_s: bytes as f64 / f64::from(1 << 20) / TRANSFER.as_secs_f64(),
+            ..speed
+        })
     }
 
     /// Asks a host for the one message that a stream of this kind carries. `project` is the one

@@ -387,7 +387,7 @@ mod test {
         assert_eq!((config.id, config.members.len()), (2, 3));
         assert_eq!(config.listen, ["127.0.0.1:7102", "10.213.0.1:7102"]);
         assert_eq!(config.console_listen, ["127.0.0.1:8102"]);
-        crate::auth::secret::Secret::load(&config.cluster_secret).expect("a secret");
+        crate::auth::secret::SecretFile::load(&config.cluster_secret).expect("a secret");
         crate::auth::tls::Tls::load(&config).expect("certificates");
         let metrics = config.metrics_listen.expect("an address");
         assert_eq!(metrics.to_string(), "127.0.0.1:7203");

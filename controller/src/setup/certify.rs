@@ -48,7 +48,8 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
         key: args.out.join("operator.key"),
     };
     let is_fresh = |current: std::sync::Arc<Identity>| {
-        !current.life().is_due(crate::time::wall().seconds(), 0.0)
+        issuer.has_signed(&current.certificate())
+            && !current.life().is_due(crate::time::wall().seconds(), 0.0)
     };
     if args.if_due && Identity::load(files.clone()).is_ok_and(is_fresh) {
         return Ok(());
@@ -62,11 +63,34 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
         replace(&files.certificate, leaf.certificate.as_bytes(), PUBLIC)
     };
     write().with_context(|| format!("writing to {}", args.out.display()))?;
+    write_client_settings(&config, &args.out)?;
     println!(
         "{} is a new operator certificate",
         files.certificate.display()
     );
     Ok(())
+}
+
+/// Lets `cloudctl` use the directory `pki` on a controller that has joined. Only the first host has the
+/// settings, and it may be the one that is lost.
+fn write_client_settings(config: &Config, out: &Path) -> anyhow::Result<()> {
+    let path = std::path::absolute(out)?.with_file_name("client.toml");
+    if !out.ends_with("pki") || path.exists() {
+        return Ok(());
+    }
+    let own = config
+        .members
+        .iter()
+        .filter(|member| member.id == config.id);
+    let endpoints = Vec::from_iter(own.map(|member| member.address.clone()));
+    let settings = toml::toml! {
+        endpoints = endpoints
+        ca = "pki/ca.pem"
+        cert = "pki/operator.pem"
+        key = "pki/operator.key"
+    };
+    replace(&path, settings.to_string().as_bytes(), PUBLIC)
+        .with_context(|| format!("writing {}", path.display()))
 }
 
 /// The fields of `agent.toml` that are needed here.
@@ -76,10 +100,8 @@ struct AgentFile {
 }
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    let pki = args.dir.join("pki");
     let config = Config::load(&args.dir.join("controller-1/controller.toml"))?;
-    let issuer = Issuer::load(&pki.join("ca.pem"), &pki.join("ca.key"))?
-        .with_lifetime(config.certificate_life());
+    let issuer = Issuer::load(&config.ca, &config.ca_key)?.with_lifetime(config.certificate_life());
     for node in &args.nodes {
         certify(&args.dir.join(node), &issuer, &config.cluster_id)
             .with_context(|| format!("node `{}`", node.escape_debug()))?;
@@ -97,6 +119,7 @@ fn certify(dir: &Path, issuer: &Issuer, cluster_id: &str) -> anyhow::Result<()> 
         key: dir.join("tls.key"),
     })?;
     if renew::is_due(&identity, issuer, 0.0) {
+        identity.replace_ca(issuer.ca_pem())?;
         let current = identity::of_file(&dir.join("tls.pem"), cluster_id);
         let installation = current.map_or(0, |current| current.installation);
         let name = identity::agent_name(&node.to_string(), installation);
@@ -112,10 +135,8 @@ mod test {
     use crate::setup::bootstrap;
     use std::time::Duration;
 
-    #[test]
-    fn an_expired_node_gets_a_certificate_and_a_fresh_one_keeps_its_own() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let context = dir.path().join("cluster");
+    fn bootstrapped(dir: &Path) -> PathBuf {
+        let context = dir.join("cluster");
         bootstrap::run(&bootstrap::Args {
             dir: context.clone(),
             controllers: 1,
@@ -131,6 +152,30 @@ mod test {
             node_addresses: Vec::new(),
         })
         .expect("a fresh directory");
+        context
+    }
+
+    #[test]
+    fn a_controller_without_client_settings_gets_them_with_the_certificate() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cluster = bootstrapped(dir.path());
+        let args = OperatorArgs {
+            config: cluster.join("controller-1/controller.toml"),
+            out: dir.path().join("joined/pki"),
+            if_due: false,
+        };
+        operator(&args).expect("certified");
+        let read = |dir: &Path| {
+            let text = std::fs::read_to_string(dir.join("client.toml")).expect("settings");
+            text.parse::<toml::Table>().expect("TOML")
+        };
+        assert_eq!(read(&dir.path().join("joined")), read(&cluster));
+    }
+
+    #[test]
+    fn an_expired_node_gets_a_certificate_and_a_fresh_one_keeps_its_own() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let context = bootstrapped(dir.path());
         let args = Args {
             dir: context.clone(),
             nodes: vec!["node-1".to_owned()],

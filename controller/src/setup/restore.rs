@@ -14,12 +14,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use nube_state::identity::access_key;
-use nube_state::{AccessKey, State, codec};
+use nube_state::{AccessKey, Instance, State, codec};
 use serde::Serialize;
 
 use self::source::{Source, TargetArgs};
-use crate::auth::secret;
-use crate::auth::secret::Secret;
+use crate::auth::secret::{Secret, SecretFile};
 use crate::config::Config;
 use crate::setup::backup::Backup;
 use crate::setup::bootstrap;
@@ -65,6 +64,7 @@ pub struct Args {
 struct Restored {
     cluster_id: String,
     index: u64,
+    /// The hash before the rotations of the secret that came after the backup.
     state_hash: String,
     /// Where the replaced cluster's files are now.
     aside: Option<PathBuf>,
@@ -74,6 +74,8 @@ struct Restored {
     billing_note: String,
     /// The files that the target lacked. `None` for a backup file, which has no image files.
     lost_files: Option<usize>,
+    /// The backup is from before a leak of the secret, so its credentials were revoked again.
+    precedes_leak: bool,
     /// The hosts that must join again.
     nodes: Vec<String>,
 }
@@ -169,11 +171,17 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         fs::remove_dir_all(&staged.dir)
             .with_context(|| format!("removing {}", staged.dir.display()))?;
     }
-    let cluster = Cluster::new(&args.cluster, secret)?;
+    let cluster = Cluster::new(&args.cluster, secret.to_string())?;
     let hosts = hosts(&args.cluster, &state);
     bootstrap::write(&staged, &cluster, &hosts)?;
     keep_settings(args, &staged, &hosts)?;
     let state = with_new_identity(state, &cluster)?;
+    let state_hash = hex::encode(codec::state_hash(&state));
+    let precedes_leak = secret
+        .newer_than(&state)
+        .iter()
+        .any(|line| line.is_after_leak);
+    let state = with_newer_generations(state, &secret);
     for id in 1..=staged.controllers {
         seed(&bootstrap::controller_dir(&staged, id), &state, header.term)?;
     }
@@ -192,11 +200,12 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let restored = Restored {
         cluster_id: cluster.id,
         index: state.index,
-        state_hash: hex::encode(codec::state_hash(&state)),
+        state_hash,
         aside,
         sleeping_keys: sleeping_keys(&state),
         billing_note: billing_note(&state),
         lost_files,
+        precedes_leak,
         nodes: state
             .hosts()
             .map(|node| node.facts.name.to_string())
@@ -274,20 +283,32 @@ fn write_archive(dir: &Path, files: &[([u8; 32], bytes::Bytes)]) -> anyhow::Resu
 
 /// Reads the secret and checks it against the backup. With another cluster's secret, the guests'
 /// SSH host keys would not match.
-fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
-    let cluster_secret = Secret::load(path)?;
-    let foreign = state.instances.iter().find(|instance| {
-        secret::public_text(&cluster_secret.ssh_host_key(instance.id))
-            != instance.ssh_host_public_key
-    });
-    if let Some(instance) = foreign {
+fn read_secret(path: &Path, state: &State) -> anyhow::Result<SecretFile> {
+    let file = SecretFile::load(path)?;
+    file.check(state)
+        .with_context(|| path.display().to_string())?;
+    let secret = Secret::first_of(file.clone().into());
+    let is_foreign = |instance: &&Instance| {
+        secret
+            .with_host_key(instance.id, &instance.ssh_host_public_key)
+            .is_none()
+    };
+    if let Some(instance) = state.instances.iter().find(is_foreign) {
         anyhow::bail!(
             "{}: not the secret of the cluster in the backup (host key of {})",
             path.display(),
             instance.id
         );
     }
-    Ok(cluster_secret.text())
+    Ok(file)
+}
+
+/// Repeats the rotations of the secret that came after the backup.
+fn with_newer_generations(mut state: State, secret: &SecretFile) -> State {
+    for line in secret.newer_than(&state) {
+        nube_state::cluster::secret::begin_generation(&mut state, line.id, line.is_after_leak);
+    }
+    state
 }
 
 /// The hosts in the backup, and new ones up to `--nodes`.

@@ -213,6 +213,7 @@ fn with_code(refusal: &Refusal) -> Status {
         Refusal::TokenRefused => plain(Code::Unauthenticated, "TOKEN_REFUSED"),
         Refusal::QuorumAtRisk(_) => plain(Code::FailedPrecondition, "QUORUM_AT_RISK"),
         Refusal::RollRunning(_) => plain(Code::FailedPrecondition, "ROLL_RUNNING"),
+        Refusal::Rotation(_) => plain(Code::FailedPrecondition, "ROTATION"),
         Refusal::Fence { .. } => plain(Code::FailedPrecondition, "HOST_NOT_LOST"),
         Refusal::Initialisation(_) => plain(Code::Unavailable, "NOT_INITIALISED"),
     }

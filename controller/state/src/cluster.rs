@@ -20,6 +20,7 @@
 //!   problems that have begun or ended (`problem`).
 //! - An *impaired* host answers, but gets no new work because of a problem (`node`).
 //! - The *residents* of a host in *maintenance* return to it afterwards (`maintenance`).
+//! - A *rotation* replaces the CA (`ca`), or begins a new *generation* of the cluster secret (`secret`).
 //!
 //! # Invariants
 //!
@@ -48,6 +49,7 @@
 
 pub mod adoption;
 pub mod backup_schedule;
+pub mod ca;
 pub mod clock;
 pub mod event;
 pub mod hash_check;
@@ -59,5 +61,6 @@ pub mod operation;
 pub mod operator;
 pub mod problem;
 pub mod roll;
+pub mod secret;
 pub mod trust;
 pub mod version;

@@ -497,4 +497,7 @@ commands! {
     219 since 4 CreateLabSnapshot(c: Box<snapshot::lab::CreateLabSnapshot>) => snapshot::lab::create, After snapshot::lab::note_create;
     220 since 4 ResumeSnapshots(c: snapshot::resume::ResumeSnapshots) => snapshot::resume::resume, After snapshot::resume::note;
     221 since 4 DeleteLabSnapshot { 0 project: ProjectId, 1 id: nube_types::LabId } => snapshot::lab::delete, Before snapshot::lab::note_delete;
+    222 since 4 ChangeCa { 0 c: crate::cluster::ca::Change } => crate::cluster::ca::change, After crate::cluster::ca::note;
+    223 since 4 ChangeSecret { 0 c: crate::cluster::secret::Change }
+        => crate::cluster::secret::change, After crate::cluster::secret::note;
 }

@@ -335,6 +335,10 @@ pub enum Refusal {
          it where it ran, or wait until {0}"
     )]
     RollRunning(#[n(0)] String),
+    /// The replacement of the CA or of the cluster secret does not allow this now.
+    #[n(39)]
+    #[error("{0}")]
+    Rotation(#[n(0)] String),
 }
 
 fn instances(count: u64, names: Option<&str>) -> String {

@@ -52,6 +52,8 @@ pub struct Cluster {
     pub default_schedule: Option<crate::storage::backup::protection::DefaultSchedule>,
     #[n(8)]
     pub roll: Option<crate::cluster::roll::Claim>,
+    #[n(9)]
+    pub ca: Option<crate::cluster::ca::Rotation>,
 }
 
 /// Indexes over the tables.
@@ -364,6 +366,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         restored_at: None,
         default_schedule: None,
         roll: None,
+        ca: None,
         version: None,
         revoked_operators: None,
         awaits_invoice_number: false,

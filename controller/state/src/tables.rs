@@ -23,6 +23,7 @@ use crate::cluster::member::Member;
 use crate::cluster::node::Node;
 use crate::cluster::operation::Operation;
 use crate::cluster::problem::Problem;
+use crate::cluster::secret::Generation;
 use crate::codec::StoredTable;
 use crate::compute::eviction::Eviction;
 use crate::compute::instance::Instance;
@@ -246,6 +247,7 @@ tables! {
     77: segments: Segment, watched;
     78: labs: Lab, watched;
     79: lab_settings: LabSettings;
+    80: secret_generations: Generation;
 }
 
 impl State {

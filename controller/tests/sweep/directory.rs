@@ -179,15 +179,16 @@ impl StateMachine for Rebuilt {
 
 /// Runs the startup checks and returns the identity data that others depend on.
 fn identity_of(config: &Config) -> anyhow::Result<Vec<String>> {
-    let (tls, issuer, secret) = server::own_files(config)?;
+    let (tls, keyring) = server::own_files(config)?;
+    let issuer = &tls.authorities().now().current;
     let vouched = issuer.vouches_for(&config.certificate)?;
     anyhow::ensure!(vouched, "the start left a certificate that nobody accepts");
-    let ca = String::from_utf8_lossy(tls.identity().ca()).into_owned();
+    let ca = String::from_utf8_lossy(&tls.identity().anchors().ca).into_owned();
     Ok(vec![
         issuer.fingerprint(),
         issuer.ca_key_pem(),
         ca,
-        secret.text(),
+        keyring.file().to_string(),
     ])
 }
 

@@ -94,6 +94,8 @@ pub struct Client {
     request_id: Option<String>,
     notify: fn(&str),
     warnings: warning::Handler,
+    /// It gets the value of [`nube_proto::CA_METADATA`] from each response that has one.
+    ca_handler: fn(&str),
 }
 
 impl Client {
@@ -153,6 +155,15 @@ impl Client {
         }
     }
 
+    /// The same client, which calls `handler` with the fingerprints of the CAs that it should trust, once
+    /// the cluster's CA has been replaced.
+    pub fn on_new_ca(self, handler: fn(&str)) -> Self {
+        Self {
+            ca_handler: handler,
+            ..self
+        }
+    }
+
     /// Reports a warning of the client's own, in the same way as a controller's.
     pub fn warn(&self, text: String) {
         self.warnings.0(text);
@@ -196,6 +207,7 @@ impl Client {
             request_id,
             notify: |_| {},
             warnings: warning::Handler::default(),
+            ca_handler: |_| {},
         }
     }
 
@@ -252,6 +264,10 @@ impl Client {
                         discovery.learn(response.metadata());
                     }
                     self.warnings.receive(response.metadata());
+                    let cas = response.metadata().get(nube_proto::CA_METADATA);
+                    if let Some(fingerprints) = cas.and_then(|value| value.to_str().ok()) {
+                        (self.ca_handler)(fingerprints);
+                    }
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status,
@@ -355,7 +371,9 @@ impl<'a> Tries<'a> {
             return Err(match by_controller(status) {
                 true => Error::from_status(action, status),
                 false => Error::new(Exit::Unavailable, format!("{action}: {address}: {reason}"))
-                    .hint("check `ca`, `cert` and `key`: `cloudctl context show` names the files"),
+                    .hint("check `ca`, `cert` and `key`: `cloudctl context show` names the files. If the cluster's \
+                         CA was replaced, a tenant logs in again, and an operator runs `cloud-controller \
+                         certify-operator` on a controller's host"),
             });
         }
         if self.started.elapsed() >= self.deadline() {

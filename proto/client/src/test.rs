@@ -93,6 +93,12 @@ impl NodeService for Fake {
     ) -> Result<Response<Node>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn measure_node(
+        &self,
+        _: Request<nube_proto::v1::MeasureNodeRequest>,
+    ) -> Result<Response<nube_proto::v1::NodeSpeed>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn set_node_overcommit(
         &self,
         _: Request<nube_proto::v1::SetNodeOvercommitRequest>,

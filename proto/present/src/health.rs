@@ -4,6 +4,7 @@ pub mod billing;
 pub mod cluster;
 pub mod load;
 pub mod problem;
+pub mod speed;
 pub mod upkeep;
 
 use nube_proto::v1::{HostProblem, HostProblemEffect};

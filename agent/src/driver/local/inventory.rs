@@ -17,6 +17,7 @@ const STEP: &str = "list disks";
 
 /// Describes an instance as it is outside a rescue. Only `is_in_full` adds keys and user-data.
 pub fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
+    let public_key = is_in_full.then(|| spec.ssh_host_public_key()).flatten();
     if let Some(original) = spec.media.and_then(|media| media.rescue) {
         spec.hardware = original.hardware;
         spec.user_data = original.user_data;
@@ -24,6 +25,7 @@ pub fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -
     let private = is_in_full.then_some((spec.authorized_keys, spec.user_data));
     let (authorized_keys, user_data) = private.unwrap_or_default();
     HeldInstance {
+        ssh_host_public_key: public_key.unwrap_or_default(),
         instance_id: spec.instance.to_string(),
         placement_epoch: spec.epoch.0,
         running,

@@ -88,6 +88,8 @@ pub struct Restored {
     pub billing_note: String,
     /// The number of files that the target lacks. It is `None` for a backup file, which holds none.
     pub lost_files: Option<usize>,
+    /// The backup is from before a leak of the cluster secret.
+    pub precedes_leak: bool,
 }
 
 /// An access key from the backup. It is suspended, because it may have been deleted since.
@@ -216,8 +218,15 @@ impl Restored {
                 plural(lost, "file")
             ),
         };
+        let leak = match self.precedes_leak {
+            true => {
+                "The backup is from before the leak of the cluster secret, so its access keys, one-time \
+                     codes and generated SSH keys are revoked again.\n"
+            }
+            false => "",
+        };
         format!(
-            "{files}{}{}\n",
+            "{files}{leak}{}{}\n",
             keys_text(&self.sleeping_keys),
             self.billing_note
         )

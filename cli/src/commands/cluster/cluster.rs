@@ -5,6 +5,7 @@ mod backup;
 pub mod backup_schedule;
 pub mod certificate;
 pub mod differences;
+pub mod rotation;
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -35,6 +36,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::RenewCertificate => certificate::renew(app).await,
         Verb::RevokeCertificates { confirm } => certificate::revoke(app, confirm).await,
         Verb::ConfirmClock { confirm } => confirm_clock(app, confirm).await,
+        Verb::Ca { pem } => rotation::show_ca(app, pem).await,
+        Verb::RotateCa(args) => rotation::rotate_ca(app, args).await,
+        Verb::RotateSecret(args) => rotation::rotate_secret(app, args).await,
         Verb::Differences => differences::show(app).await,
         Verb::Adopt {
             held,

@@ -84,7 +84,8 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
     let mut contexts = Contexts::read(&path)?;
     let is_other = contexts.contexts.get(&name).is_some_and(|existing| {
         existing.project != profile.project
-            || !files::read_text(&existing.ca).is_ok_and(|ca| ca == file.ca)
+            || !files::read_text(&existing.ca)
+                .is_ok_and(|ca| nube_tls::ca::is_same_cluster(&ca, &file.ca))
     });
     if is_other && !args.replace {
         let text = format!("context `{name}` is for another cluster or project");

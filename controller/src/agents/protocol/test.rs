@@ -74,6 +74,7 @@ fn word(output: &Output) -> String {
         },
         Output::Down(Down::OpenStream(_)) => "stream".to_owned(),
         Output::Down(Down::WarmImages(_)) => "warm images".to_owned(),
+        Output::Down(Down::RenewNow(_)) => "renew".to_owned(),
         Output::Down(Down::Proxy(_)) => "proxy".to_owned(),
         Output::Heard { is_known: true } => "heard".to_owned(),
         Output::Heard { is_known: false } => "heard new".to_owned(),

@@ -118,7 +118,7 @@ pub async fn adopt(
         Origin::Instance(id) => {
             let place = (node, id, &inventory);
             let instance = held_instance(&inventory, disk)?;
-            let adopt = instance::command(state, &context.secret, place, instance, &change.name)?;
+            let adopt = instance::command(state, &context.secret(), place, instance, &change.name)?;
             Ok(Command::AdoptInstance(adopt.into()))
         }
         Origin::Volume(id) => {

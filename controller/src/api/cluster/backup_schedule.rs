@@ -56,7 +56,7 @@ fn s3_access(
     let secret = field::line("s3_secret_access_key", &request.s3_secret_access_key)?;
     let (access_key_id, secret_sealed) = match old.filter(|old| old.endpoint == endpoint) {
         _ if !key_id.is_empty() && !secret.is_empty() => {
-            (key_id, context.secret.seal_text(&secret))
+            (key_id, context.secret().seal_text(&secret))
         }
         Some(old) if key_id.is_empty() && secret.is_empty() => {
             (old.access_key_id.clone(), old.secret_sealed.clone())
@@ -183,7 +183,7 @@ impl ClusterBackupService for Service {
         // The log keeps a hash of the request, from which a weak secret could be guessed.
         request.get_mut().s3_secret_access_key = self
             .context
-            .secret
+            .secret()
             .digest("request", &original.s3_secret_access_key);
         let (permit, change) = mutate::take(request)?;
         // An omitted field keeps its stored value, which must not come from a stale view.

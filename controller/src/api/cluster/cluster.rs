@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::join::{redeem, token};
 use super::{adoption, cluster_backup};
 use crate::api::mutate::{self, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::context::SharedContext;
 use crate::replica::propose::MEMBER_SILENT_MS;
 use crate::wire::{Reply, field, status};
@@ -128,7 +128,7 @@ impl ClusterService for Service {
         let name = field::host_name("name", &change.name)?;
         let ceiling = ceiling(change.ceiling.as_ref())?;
         self.context.await_members().await?;
-        let secret = self.context.secret.join_token(&permit, change.id());
+        let secret = self.context.secret().join_token(&permit, change.id());
         let create = |state: &State| {
             if role == JoinRole::Agent {
                 check_not_just_silent(&self.context, state, &name)?;
@@ -146,7 +146,10 @@ impl ClusterService for Service {
             return Err(status::fault("creating a token", &seen));
         };
         Ok(Response::new(v1::CreateJoinTokenResponse {
-            token: token::text(&self.context.issuer.fingerprint(), &secret),
+            token: token::text(
+                &self.context.tls.authorities().now().current.fingerprint(),
+                &secret,
+            ),
             expires_at_ms: expires_at.0,
             controllers: redeem::addresses(&done.state, change.role()),
         }))
@@ -277,6 +280,10 @@ impl ClusterService for Service {
         if id != self.context.config.id {
             self.wait_for_raft(|raft| !raft.is_member(id)).await;
         }
+        warning::add(format!(
+            "controller {id} knew the CA's key, the cluster secret and all of the state. If its disk \
+             is not erased, follow \"After a leak\" in docs/operations/rotation.md"
+        ));
         Ok(Response::new(v1::RemoveMemberResponse {}))
     }
 

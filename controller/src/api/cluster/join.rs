@@ -6,15 +6,16 @@ pub mod token;
 
 use nube_proto::v1;
 use nube_proto::v1::join_service_server::JoinService;
-use nube_state::State;
-use nube_state::cluster::{clock, trust};
+use nube_state::cluster::{ca, clock, trust};
+use nube_state::{Command, State};
 use nube_tls::lifetime::SLACK_S;
 use nube_types::NodeId;
 use tonic::{Request, Response, Status};
 
+use crate::auth::authority::Authority;
 use crate::auth::identity;
 use crate::auth::identity::{Identity, Role};
-use crate::auth::pki::CsrError;
+use crate::auth::pki::{CsrError, Issuer};
 use crate::context::{Context, SharedContext};
 use crate::wire::{Reply, status};
 
@@ -56,23 +57,62 @@ impl JoinService for Service {
         }
         let name = identity::agent_name(&caller.name, caller.installation);
         let csr = &request.certificate_signing_request;
-        let certificate = issue(&self.context, caller.role, &name, csr)?;
+        let authority = self.context.tls.authorities().now();
+        let issuer = renewer(&authority, &state, &caller)?;
+        let certificate = issue(&self.context, issuer, caller.role, &name, csr)?;
         tracing::info!(actor = caller.actor(), "certificate renewed");
+        if let Some(command) = confirmation(&state, &caller) {
+            let by = (caller.actor(), None);
+            let committed = self.context.proposer.submit(by, None, command).await;
+            committed.map_err(|error| error.status())?;
+        }
         Ok(Response::new(v1::RenewCertificateResponse {
             certificate,
-            ca: self.context.issuer.ca_pem().to_owned(),
+            ca: issuer.ca_pem().to_owned(),
         }))
     }
 }
 
-pub fn issue(context: &Context, role: Role, name: &str, csr: &[u8]) -> Result<String, Status> {
+/// Returns the CA that renews the caller's certificate.
+pub fn renewer<'a>(
+    authority: &'a Authority,
+    state: &State,
+    caller: &Identity,
+) -> Result<&'a Issuer, Status> {
+    let issuer = authority.renewer(ca::last(state), caller.signer);
+    issuer.ok_or_else(|| Status::unavailable("the CA is just being replaced"))
+}
+
+/// Returns the command that records a host's first use of a new CA.
+fn confirmation(state: &State, caller: &Identity) -> Option<Command> {
+    let rotation = ca::last(state).filter(|rotation| caller.signer == Some(rotation.new_ca))?;
+    let node = caller
+        .name
+        .parse()
+        .ok()
+        .filter(|_| caller.role == Role::Agent)?;
+    let confirm = ca::Change::ConfirmHost {
+        node,
+        installation: caller.installation,
+        ca: rotation.new_ca,
+    };
+    rotation
+        .awaits(state.nodes.get(&node)?)
+        .then_some(Command::ChangeCa(confirm))
+}
+
+pub fn issue(
+    context: &Context,
+    issuer: &Issuer,
+    role: Role,
+    name: &str,
+    csr: &[u8],
+) -> Result<String, Status> {
     let cluster = &context.config.cluster_id;
     let state = context.views.now();
     // A jump that nobody has confirmed may come from a clock that was ahead.
     let trusted_time = clock::unconfirmed_since(&state).unwrap_or(state.time);
-    let issued = context
-        .issuer
-        .issue_in_cluster(cluster, role, name, csr, trusted_time);
+    let issued = issuer.issue_in_cluster(cluster, role, name, csr, trusted_time);
     issued.map_err(|error| invalid_csr(&error))
 }
 
@@ -128,6 +168,7 @@ mod test {
                 installation: 0,
                 expires_s: u64::MAX,
                 begins_s: 0,
+                signer: None,
             };
             may_renew(&State::default(), &raft, &caller)
         };

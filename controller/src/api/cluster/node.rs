@@ -110,6 +110,13 @@ impl NodeService for Service {
         self.show(&done.state, &change.node)
     }
 
+    async fn measure_node(&self, request: Request<v1::MeasureNodeRequest>) -> Reply<v1::NodeSpeed> {
+        let node = resolve::node(&*self.context.read().await?, &request.get_ref().node)?
+            .facts
+            .id;
+        self.context.agents.measure(node).await.map(Response::new)
+    }
+
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
@@ -121,6 +128,12 @@ impl NodeService for Service {
             Ok(Command::RemoveNode(RemoveNode { node, force }))
         };
         mutate(&self.context, &change, &permit, remove).await?;
+        crate::api::warning::add(
+            "the host knew neither the CA's key nor the cluster secret. It had its guests' disks, \
+             user-data and SSH host keys, its Ceph key if it used Ceph, and the keys of published \
+             names if it ran their proxy. Renew those unless its disks are erased"
+                .to_owned(),
+        );
         Ok(Response::new(v1::RemoveNodeResponse {}))
     }
 

@@ -16,14 +16,15 @@ pub async fn renew(
     context: &Context,
     request: Request<v1::RenewOperatorCertificateRequest>,
 ) -> Result<v1::RenewOperatorCertificateResponse, Status> {
+    let old_certificate = identity::of(&request);
     let (caller, request) = auth::take(request)?;
-    if caller.certificate.is_none() {
+    let Ok(old_certificate) = old_certificate else {
         // The certificate would outlive the deletion of the key.
         return Err(status::forbidden(
             "an access key cannot get a certificate; run `cloud-controller certify-operator` on \
              a controller's host",
         ));
-    }
+    };
     // Linearizable: this controller may not know of a revocation yet.
     let state = context.read().await?;
     if !caller.is_still_valid(&state) {
@@ -31,7 +32,9 @@ pub async fn renew(
     }
     let name = identity::operator_name(operator::next_number(&state, rand::random()));
     let csr = &request.certificate_signing_request;
-    let certificate = super::join::issue(context, Role::Operator, &name, csr)?;
+    let authority = context.tls.authorities().now();
+    let issuer = super::join::renewer(&authority, &state, &old_certificate)?;
+    let certificate = super::join::issue(context, issuer, Role::Operator, &name, csr)?;
     tracing::info!(name, source = caller.source, "operator certificate issued");
     Ok(v1::RenewOperatorCertificateResponse { certificate })
 }

@@ -119,7 +119,7 @@ fn request(
     let is_application = |image: &Image| image.spec.disk_format == DiskFormat::Application;
     let user_data = match image.is_some_and(is_application) {
         true => context
-            .secret
+            .secret()
             .open(source.project, &source.user_data_sealed),
         false => Some(Vec::new()),
     };

@@ -367,7 +367,7 @@ impl InstanceService for Service {
         let instance = resolve::instance(&state, caller.project, &message.instance)?;
         let data = self
             .context
-            .secret
+            .secret()
             .open(caller.project, &instance.user_data_sealed);
         let data = data.ok_or_else(|| status::fault("reading user-data", &"another secret"))?;
         Ok(Response::new(v1::UserData { data: data.into() }))

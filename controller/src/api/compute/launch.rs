@@ -245,7 +245,7 @@ pub fn user_data(context: &Context, project: ProjectId, data: &[u8]) -> Result<V
         let rule = format!("{} bytes are more than {USER_DATA_BYTES_MAX}", data.len());
         return Err(status::invalid("user_data", rule));
     }
-    Ok(context.secret.seal(project, data))
+    Ok(context.secret().seal(project, data))
 }
 
 fn options(
@@ -406,7 +406,7 @@ pub fn propose(
             id,
             name: name.clone(),
             node,
-            ssh_host_public_key: secret::public_text(&context.secret.ssh_host_key(id)),
+            ssh_host_public_key: secret::public_text(&context.secret().ssh_host_key(id)),
             explanation: Some(placement::kept(why)),
         }
     });

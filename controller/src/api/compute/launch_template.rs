@@ -34,12 +34,15 @@ impl Service {
             let rule = format!("{bytes} bytes are more than {TEMPLATE_VERSION_BYTES_MAX}");
             return Err(status::invalid("version", rule));
         }
-        let sealed = self.context.secret.seal(project, &version.encode_to_vec());
+        let sealed = self
+            .context
+            .secret()
+            .seal(project, &version.encode_to_vec());
         Ok(sealed.into())
     }
 
     fn open(&self, version: &TemplateVersion) -> Result<v1::LaunchTemplateVersion, Status> {
-        let clear = self.context.secret.open(version.project, &version.sealed);
+        let clear = self.context.secret().open(version.project, &version.sealed);
         let clear =
             clear.and_then(|bytes| v1::LaunchTemplateVersion::decode(bytes.as_slice()).ok());
         let clear = clear

@@ -243,7 +243,7 @@ fn update(
     });
     // Drop unchanged user-data. Sealed again, it would differ, and all members would be replaced.
     let sealed = &group.template.user_data_sealed;
-    let is_new = |data: &&[u8]| context.secret.open(project, sealed).as_deref() != Some(*data);
+    let is_new = |data: &&[u8]| context.secret().open(project, sealed).as_deref() != Some(*data);
     let user_data = request.user_data.as_deref().filter(is_new);
     let user_data = user_data.map(|data| launch::user_data(context, project, data));
     let keys =

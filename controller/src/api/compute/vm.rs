@@ -231,10 +231,10 @@ impl VmService for Service {
             return Err(status::precondition("NO_PASSWORD", text));
         }
         let user = instance.hardware().windows_user(&instance.user).to_owned();
-        let mut keys = instance.authorized_keys.into_iter();
+        let mut keys = instance.authorized_keys.iter().cloned();
         Ok(Response::new(v1::Password {
             user,
-            password: self.context.secret.password(instance.id),
+            password: self.context.secret().password(&instance),
             rsa_public_key: keys
                 .find(|key| key.starts_with("ssh-rsa "))
                 .unwrap_or_default(),

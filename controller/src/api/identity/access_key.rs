@@ -145,7 +145,7 @@ impl Service {
     fn aws_credentials(&self, key: &AccessKey) -> Option<v1::AwsCredentials> {
         Some(v1::AwsCredentials {
             access_key_id: key.id.to_string(),
-            secret_access_key: self.context.secret.signing_secret(key),
+            secret_access_key: self.context.secret().signing_secret(key),
             endpoint_url: self.context.config.console_url()?,
             region: nube_types::net::REGION.to_owned(),
         })
@@ -166,7 +166,7 @@ impl Service {
             token: format!("{TOKEN_PREFIX}{}.{secret}", key.id),
             warnings,
             controllers: redeem::addresses(state, v1::JoinRole::Controller),
-            ca: self.context.issuer.ca_pem().to_owned(),
+            ca: self.context.ca_for_clients(),
             aws: self.aws_credentials(key),
         })
     }
@@ -186,7 +186,7 @@ impl AccessKeyService for Service {
         let permit = &permitted.permit;
         let secret = |id| {
             self.context
-                .secret
+                .secret()
                 .access_key_secret(permit, id, change.id())
         };
         let create = |_: &State| {
@@ -203,7 +203,11 @@ impl AccessKeyService for Service {
         };
         let done = mutate(&self.context, &change, permit, create).await?;
         let key = created_key(&done)?;
-        Ok(self.show_new_key(&done.state, key, &secret(key.id), Vec::new()))
+        let secret = self
+            .context
+            .secret()
+            .created_key_secret(permit, key, change.id());
+        Ok(self.show_new_key(&done.state, key, &secret, Vec::new()))
     }
 
     async fn list_access_keys(
@@ -257,7 +261,7 @@ impl AccessKeyService for Service {
         let permit = mutate::look(&self.context, may_rotate).await?;
         let secret = |id| {
             self.context
-                .secret
+                .secret()
                 .access_key_secret(&permit, id, change.id())
         };
         let absent = || status::not_found(Kind::AccessKey, &change.access_key);
@@ -298,7 +302,11 @@ impl AccessKeyService for Service {
             return Err(absent());
         };
         let key = done.state.access_keys.get(&id).ok_or_else(absent)?;
-        Ok(self.show_new_key(&done.state, key, &secret(id), warnings))
+        let secret = self
+            .context
+            .secret()
+            .created_key_secret(&permit, key, change.id());
+        Ok(self.show_new_key(&done.state, key, &secret, warnings))
     }
 
     async fn confirm_access_key(
@@ -336,7 +344,7 @@ impl AccessKeyService for Service {
         let session = Session::new(&state, key, rand::random());
         Ok(Response::new(v1::CreateSessionResponse {
             token: auth::session::token(
-                &self.context.secret,
+                &self.context.secret(),
                 &self.context.config.cluster_id,
                 key,
                 session,

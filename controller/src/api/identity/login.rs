@@ -66,7 +66,7 @@ impl Service {
         let invalid = || status::from_refusal(&Refusal::LinkInvalid);
         let token = Token::verify(
             text.trim(),
-            &self.context.secret,
+            &self.context.secret(),
             &self.context.config.cluster_id,
         )
         .ok_or_else(invalid)?;
@@ -116,7 +116,7 @@ impl Service {
             let site = escaped(site::current(state).title());
             let email = escaped(&person.email);
             settings.totp_secret =
-                Generator::new(&self.context.secret, person.id, seed(person, login)).base32();
+                Generator::new(&self.context.secret(), person.id, seed(person, login)).base32();
             settings.totp_uri = format!(
                 "otpauth://totp/{site}:{email}?secret={}&issuer={site}",
                 settings.totp_secret
@@ -126,7 +126,7 @@ impl Service {
     }
 
     /// Counts the attempt, and fetches the identity provider's configuration.
-    async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider<'_>, Status> {
+    async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider, Status> {
         if site::current(&*self.context.read().await?)
             .provider
             .is_none()
@@ -161,10 +161,10 @@ impl LoginService for Service {
     async fn log_in(&self, request: Request<v1::LogInRequest>) -> Reply<v1::Login> {
         let (attempt, message) = Attempt::begin(&self.context, request);
         let email = field::email("email", &message.email)?;
-        let id = self.context.secret.person("", &email);
+        let id = self.context.secret().person("", &email);
         attempt.count(Some(id))?;
         let people =
-            accounts::with_email(&self.context.secret, &*self.context.read().await?, &email);
+            accounts::with_email(&self.context.secret(), &*self.context.read().await?, &email);
         let person = attempt
             .require_password(people, &email, &message.password)
             .await?;
@@ -194,7 +194,7 @@ impl LoginService for Service {
         };
         let email = field::email("email", email)?;
         password::check_new("password", &message.password)?;
-        let id = self.context.secret.person("", &email);
+        let id = self.context.secret().person("", &email);
         let state = self.context.views.now();
         let invalid = || status::from_refusal(&Refusal::LinkInvalid);
         // A reset must work while somebody guesses the old password.
@@ -217,7 +217,7 @@ impl LoginService for Service {
             Token::Login { .. } => return Err(invalid()),
         };
         // If the password opens an existing account, that account accepts the invitation.
-        let people = accounts::with_email(&self.context.secret, &state, &email);
+        let people = accounts::with_email(&self.context.secret(), &state, &email);
         if let Some(person) = attempt
             .check_password(people, &email, &message.password)
             .await?
@@ -230,7 +230,7 @@ impl LoginService for Service {
         }
         // Otherwise the invitation creates an account with this password.
         let invite = &invitation::open(&state, key).ok_or_else(invalid)?.spec;
-        let id = accounts::invited(&self.context.secret, &state, invite, &email);
+        let id = accounts::invited(&self.context.secret(), &state, invite, &email);
         if state.people.get(&id).is_some() {
             attempt.report(format!("{email}: wrong password"));
             let rule = "enter the password that this address already has here, or reset it first";
@@ -263,7 +263,7 @@ impl LoginService for Service {
         // This runs in the background, so that the answer takes as long for an unknown address.
         tokio::spawn(async move {
             // The reset is never for a separate account, which somebody else may have made.
-            let id = context.secret.person("", &email);
+            let id = context.secret().person("", &email);
             let command = Command::ChangePerson(id, ChangePerson::MailReset(rand::random()));
             if let Err(error) = context.proposer.submit(by, None, command).await {
                 tracing::warn!(
@@ -297,7 +297,7 @@ impl LoginService for Service {
         request: Request<v1::FinishProviderLoginRequest>,
     ) -> Reply<v1::Login> {
         let (attempt, message) = Attempt::begin(&self.context, request);
-        let expected_state = self.context.secret.digest("state", &message.attempt);
+        let expected_state = self.context.secret().digest("state", &message.attempt);
         if !auth::is_same(&message.state, &expected_state) {
             return Err(status::invalid(
                 "state",
@@ -316,7 +316,10 @@ impl LoginService for Service {
                     .to_owned(),
             );
         }
-        let id = self.context.secret.person(&claims.issuer, &claims.subject);
+        let id = self
+            .context
+            .secret()
+            .person(&claims.issuer, &claims.subject);
         attempt.finish(id, Proof::Provider(claims), None).await
     }
 
@@ -399,13 +402,17 @@ impl LoginService for Service {
         }
         let wants_totp = message.totp.unwrap_or(person.totp.is_some());
         let seed = wants_totp.then(|| seed(&person, login));
-        let code = attempt.check_code(&person, seed, &message.code)?;
+        let secret = self.context.secret();
+        let generation = secret.id();
+        let new_seed = seed.map(|seed| (seed, generation));
+        let code = attempt.check_code(&person, new_seed, &message.code)?;
         let new = NewCredentials {
             login,
             revision: person.revision,
             code,
             password_sealed,
             seed,
+            generation,
         };
         let command = Command::ChangePerson(id, ChangePerson::Credentials(new));
         mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
@@ -413,7 +420,7 @@ impl LoginService for Service {
         let mut settings = self.settings(&state, logged_in_person(&state, id)?, login);
         // Recovery codes are shown only once, when one-time codes are turned on.
         if let (None, Some(seed)) = (person.totp, seed) {
-            let generator = Generator::new(&self.context.secret, id, seed);
+            let generator = Generator::new(&secret, id, seed);
             settings.recovery_codes = (0..RECOVERY_CODES)
                 .map(|index| generator.recovery_code(index))
                 .collect();

@@ -139,7 +139,7 @@ impl ProjectService for Service {
         let ttl_ms = access_key::ttl_ms(change.ttl_seconds)?;
         let secret = |id| {
             self.context
-                .secret
+                .secret()
                 .access_key_secret(&permit, id, change.id())
         };
         let onboard = |_: &State| {
@@ -161,10 +161,14 @@ impl ProjectService for Service {
         self.context.await_members().await?;
         let done = mutate(&self.context, &change, &permit, onboard).await?;
         let key = access_key::created_key(&done)?;
+        let secret = self
+            .context
+            .secret()
+            .created_key_secret(&permit, key, change.id());
         Ok(Response::new(v1::OnboardProjectResponse {
             project: key.project.map(|id| show(&done.state, id)).transpose()?,
             access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{}{}.{}", auth::TOKEN_PREFIX, key.id, secret(key.id)),
+            token: format!("{}{}.{secret}", auth::TOKEN_PREFIX, key.id),
             controllers: redeem::addresses(&done.state, v1::JoinRole::Controller),
         }))
     }

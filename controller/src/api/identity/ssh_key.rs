@@ -15,6 +15,7 @@ use nube_state::identity::child;
 use nube_state::identity::ssh_key;
 use nube_state::{Command, Instance, Kind, Outcome, ScalingGroup, State, label};
 use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_PUBLIC_KEY_BYTES_MAX, SSH_RSA_BITS_MIN};
+use nube_types::ssh::marker;
 use nube_types::{Name, ProjectId, SshKeyId};
 use tonic::{Request, Response, Status};
 
@@ -214,22 +215,34 @@ impl SshKeyService for Service {
     ) -> Reply<GenerateSshKeyResponse> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
-        let pair = |id| {
-            let secret = &self.context.secret;
+        let pair = |secret: &secret::Secret, id| {
             let mut pair = secret.generated_ssh_key(&permit, id, change.id());
             pair.set_comment(name.as_str());
             pair
         };
         let generate = |state: &State| {
             let id = SshKeyId(rand::random());
-            import(state, &permit, id, &name, pair(id).public_key(), false)
+            import(
+                state,
+                &permit,
+                id,
+                &name,
+                pair(&self.context.secret(), id).public_key(),
+                false,
+            )
         };
         let done = mutate(&self.context, &change, &permit, generate).await?;
         // On a retry, this is the id that the first attempt registered.
         let id = registered_id(&done)?;
+        let key = done.show(id, convert::ssh_key)?.into_inner();
+        // The secret may have been replaced since the first attempt.
+        let secret = self.context.secret();
+        let mut pairs = secret.all().map(|generation| pair(&generation, id));
+        let pair = pairs.find(|pair| marker(&secret::public_text(pair)) == marker(&key.public_key));
+        let pair = pair.ok_or_else(|| done.unexpected("deriving a key"))?;
         Ok(Response::new(GenerateSshKeyResponse {
-            ssh_key: Some(done.show(id, convert::ssh_key)?.into_inner()),
-            private_key: secret::private_text(&pair(id)),
+            ssh_key: Some(key),
+            private_key: secret::private_text(&pair),
         }))
     }
 

@@ -71,7 +71,7 @@ fn domain_records(
     let refused = |refusal| status::from_refusal(&refusal);
     published_name::check_custom(state, &name).map_err(refused)?;
     let settings = published_name::require_proxy(state).map_err(refused)?;
-    let (txt_name, txt_value) = context.secret.domain_proof(project, &name);
+    let (txt_name, txt_value) = context.secret().domain_proof(project, &name);
     let records = v1::DomainRecords {
         txt_name,
         txt_value,
@@ -88,8 +88,9 @@ async fn prove(context: &Context, project: ProjectId, domain: &str) -> Result<Ch
     let (record, value) = (records.txt_name, records.txt_value);
     let resolver = proxy::settings(&state).and_then(|settings| settings.resolver);
     let texts = Resolver::new(resolver).await.texts(&record).await;
-    let is_in_dns = |value: &str| texts.iter().flatten().any(|text| text.trim() == value);
-    if !is_in_dns(&value) {
+    let values = texts.as_deref().unwrap_or_default();
+    let is_proven = |project| context.secret().has_domain_proof(project, &name, values);
+    if !is_proven(project) {
         let cause = texts
             .as_ref()
             .err()
@@ -103,10 +104,7 @@ async fn prove(context: &Context, project: ProjectId, domain: &str) -> Result<Ch
         return Err(status::precondition("DOMAIN_UNPROVEN", text));
     }
     let holder = published_name::find(&state, &name).map(|published| published.project);
-    let displaced = holder.filter(|holder| {
-        let (_, value) = context.secret.domain_proof(*holder, &name);
-        !is_in_dns(&value)
-    });
+    let displaced = holder.filter(|holder| !is_proven(*holder));
     Ok(Choice::Custom(name, displaced))
 }
 
@@ -258,7 +256,7 @@ impl PublishedNameService for Service {
         };
         let mut url = show(&state, published).url;
         if published.options().requires_login {
-            let ticket = visit::ticket(&self.context.secret, &state, published, visitor);
+            let ticket = visit::ticket(&self.context.secret(), &state, published, visitor);
             url += &format!("/.nube/login/{ticket}");
         }
         Ok(Response::new(v1::NameLink { url: url + path }))

@@ -62,13 +62,13 @@ impl SiteService for Service {
             .iter_mut()
             .map(|provider| &mut provider.client_secret);
         for secret in passwords.chain(client_secrets) {
-            *secret = self.context.secret.digest("request", secret);
+            *secret = self.context.secret().digest("request", secret);
         }
         let (permit, change) = mutate::take(request)?;
         // An omitted secret keeps its stored value, which must not come from a stale view.
         self.context.read().await?;
         let update = |state: &State| {
-            settings::validate(&self.context.secret, state, &original).map(Command::UpdateSite)
+            settings::validate(&self.context.secret(), state, &original).map(Command::UpdateSite)
         };
         let done = mutate(&self.context, &change, &permit, update).await?;
         Ok(Response::new(convert::site(&done.state)))

@@ -101,7 +101,12 @@ impl WebhookService for Service {
         };
         let webhook = webhook.ok_or_else(|| status::not_found(Kind::Webhook, &change.name))?;
         let (_, id) = webhook.spec.key;
-        let key = STANDARD.encode(self.context.secret.webhook_key(id));
+        let key = STANDARD.encode(
+            self.context
+                .secret()
+                .generation(webhook.generation)
+                .webhook_key(id),
+        );
         Ok(Response::new(v1::Webhook {
             secret: format!("whsec_{key}"),
             ..convert(&done.state, webhook)

@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::auth::authority::Authorities;
 use crate::auth::identity;
 use crate::auth::identity::Role;
 
@@ -17,7 +18,9 @@ const LATE_S_MAX: u64 = 400 * 86_400;
 
 #[derive(Debug)]
 pub struct LateAgents {
-    pub strict: Arc<dyn ClientCertVerifier>,
+    pub authorities: Arc<Authorities>,
+    /// The verifier at the start. It answers what a rotation does not change.
+    pub first: Arc<dyn ClientCertVerifier>,
     pub cluster_id: String,
 }
 
@@ -30,22 +33,26 @@ impl ClientCertVerifier for LateAgents {
     ) -> Result<ClientCertVerified, Error> {
         // Verify an agent's certificate as of the nearest time at which it is valid, if that is
         // within the grace period. The identity is unverified here, and only selects that time.
-        let agent = identity::from_certificate(leaf, &self.cluster_id);
-        let agent = agent.filter(|claimed| claimed.role == Role::Agent);
+        let claimed = identity::from_certificate(leaf, &self.cluster_id);
+        let authority = self.authorities.now();
+        if !authority.admits(claimed.as_ref().map(|claimed| claimed.role), leaf, chain) {
+            return Err(rustls::CertificateError::UnknownIssuer.into());
+        }
+        let agent = claimed.filter(|claimed| claimed.role == Role::Agent);
         let now_s = now.as_secs();
         let nearest_s = agent.map(|claimed| now_s.min(claimed.expires_s).max(claimed.begins_s));
         // One that is not valid yet is from no discarded disk, however far the clock was off.
         let at_s = nearest_s.filter(|seconds| now_s.saturating_sub(*seconds) <= LATE_S_MAX);
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s.unwrap_or(now_s)));
-        self.strict.verify_client_cert(leaf, chain, at)
+        authority.verifier.verify_client_cert(leaf, chain, at)
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.strict.client_auth_mandatory()
+        self.first.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.strict.root_hint_subjects()
+        self.first.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -54,7 +61,7 @@ impl ClientCertVerifier for LateAgents {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.strict.verify_tls12_signature(message, leaf, signature)
+        self.first.verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -63,10 +70,10 @@ impl ClientCertVerifier for LateAgents {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.strict.verify_tls13_signature(message, leaf, signature)
+        self.first.verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.strict.supported_verify_schemes()
+        self.first.supported_verify_schemes()
     }
 }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use anyhow::Context;
+use nube_state::cluster::ca::Fingerprint;
 use nube_tls::{Identity, Life, SERVER_NAME, provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -19,14 +20,14 @@ use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
 
-use crate::auth::pki::Issuer;
+use crate::auth::authority::Authorities;
 use crate::config::{ApiCertificate, Config};
 
 pub struct Certificates {
     identity: Arc<Identity>,
-    issuer: Issuer,
+    authorities: Arc<Authorities>,
     names: Vec<String>,
-    issued: Mutex<Option<(Life, Arc<CertifiedKey>)>>,
+    issued: Mutex<Option<(Fingerprint, Life, Arc<CertifiedKey>)>>,
     supplied: Option<Mutex<Supplied>>,
     pub acme: arc_swap::ArcSwap<FromAcme>,
 }
@@ -152,7 +153,11 @@ fn names(config: &Config) -> Vec<String> {
 }
 
 impl Certificates {
-    pub fn load(identity: Arc<Identity>, config: &Config) -> anyhow::Result<Self> {
+    pub fn load(
+        identity: &Arc<Identity>,
+        authorities: &Arc<Authorities>,
+        config: &Config,
+    ) -> anyhow::Result<Self> {
         let supplied = config.api_certificate.clone().map(|files| {
             let modified = modified(&files);
             read(&files).map(|key| {
@@ -164,8 +169,8 @@ impl Certificates {
             })
         });
         Ok(Self {
-            identity,
-            issuer: Issuer::load(&config.ca, &config.ca_key)?,
+            identity: Arc::clone(identity),
+            authorities: Arc::clone(authorities),
             names: names(config),
             issued: Mutex::default(),
             acme: Default::default(),
@@ -195,15 +200,19 @@ impl Certificates {
     fn issued(&self) -> anyhow::Result<Arc<CertifiedKey>> {
         let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
         let now_s = crate::time::wall().seconds();
-        if let Some((life, key)) = &*issued
+        let authority = self.authorities.now();
+        let issuer = authority.for_names();
+        if let Some((ca, life, key)) = &*issued
+            && *ca == issuer.id()
             && life.issued_s <= now_s
             && !life.is_due(now_s, 0.0)
         {
             return Ok(Arc::clone(key));
         }
-        let leaf = self.issuer.issue_for_names(&self.names)?;
+        let leaf = issuer.issue_for_names(&self.names)?;
         let key = certified(&leaf.certificate, &leaf.key)?;
         *issued = Some((
+            issuer.id(),
             Life::from_certificate(key.end_entity_cert()?)?,
             Arc::clone(&key),
         ));

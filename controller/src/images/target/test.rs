@@ -7,7 +7,7 @@ use super::*;
 fn open(directory: &tempfile::TempDir) -> anyhow::Result<Target> {
     let owner = Owner {
         fingerprint: "f".to_owned(),
-        key: [1; 32],
+        keys: vec![(None, [1; 32])],
     };
     Target::open(
         &Location::Directory(directory.path().to_owned()),
@@ -68,7 +68,7 @@ async fn plain_files_go_with_their_last_backup_unless_they_are_the_only_copy() -
         &target,
         Listed {
             time_ms: 2,
-            form: Form::Encrypted,
+            form: Form::Encrypted(None),
         },
         &["kept"],
         &both,
@@ -79,9 +79,11 @@ async fn plain_files_go_with_their_last_backup_unless_they_are_the_only_copy() -
     assert_eq!(lacks(Form::Plain).await?, []);
     target.expire(1).await?;
     assert_eq!(lacks(Form::Plain).await?, [file("kept")]);
-    assert_eq!(lacks(Form::Encrypted).await?, [file("lost")]);
+    assert_eq!(lacks(Form::Encrypted(None)).await?, [file("lost")]);
     for text in both {
-        let data = target.read(Form::Encrypted, &file(text).sha256).await?;
+        let data = target
+            .read(Form::Encrypted(None), &file(text).sha256)
+            .await?;
         assert_eq!(cipher::collect(data).await?, text.as_bytes());
     }
     Ok(())
@@ -91,14 +93,14 @@ async fn plain_files_go_with_their_last_backup_unless_they_are_the_only_copy() -
 async fn wrong_bytes_are_not_encrypted_and_a_changed_file_is_noticed() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let target = open(&directory)?;
-    let (form, right) = (Form::Encrypted, file("right"));
+    let (form, right) = (Form::Encrypted(None), file("right"));
     let refused = target.store(form, &right, cipher::data("wrong")).await;
     assert!(refused.is_err_and(|error| is_lost(&error)));
     assert!(target.stored_sizes().await?.is_empty());
 
     target.store(form, &right, cipher::data("right")).await?;
     assert!(target.is_intact(form, &right).await?);
-    let name = hex::encode(target.name(form, &right.sha256));
+    let name = hex::encode(target.name(form, &right.sha256)?);
     let path = directory.path().join("nube-f/sha256").join(name);
     let mut bytes = std::fs::read(&path)?;
     bytes[33] ^= 1;

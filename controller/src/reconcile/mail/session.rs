@@ -97,7 +97,7 @@ fn build(
         builder = builder.port(port);
     }
     if !server.user.is_empty() {
-        let password = context.secret.open_text(&server.password_sealed)?;
+        let password = context.secret().open_text(&server.password_sealed)?;
         builder = builder.credentials(Credentials::new(server.user.clone(), password));
     }
     Ok(builder

@@ -64,6 +64,7 @@ pub async fn write(
         Topic::Reminder(number) => writer.invoice(*number, true).await?,
         Topic::Notice(Notice::Problems(bulletin)) => writer.problems(bulletin),
         Topic::Notice(Notice::ChildLimit { limit, .. }) => Some(writer.child_limit(*limit)),
+        Topic::SecretLeaked => writer.secret_leaked(),
         Topic::ParentLimit => Some(writer.parent_limit()),
         Topic::Ending(ending) => Some(writer.ending(*ending)),
         Topic::Notice(notice) => Some(writer.limit(notice)),
@@ -269,6 +270,40 @@ impl Writer<'_> {
         );
         let subject = format!("Your one-time codes for {site} were turned off");
         Some(letter(&self.state.people.get(&id)?.email, subject, body))
+    }
+
+    /// Writes to everyone in the project. Returns `None` for a project without an address.
+    fn secret_leaked(&self) -> Option<Letter> {
+        let site = site::current(self.state).title();
+        let fingerprint = self.context.tls.authorities().now().current.fingerprint();
+        let body = format!(
+            "A secret of {site} may have been stolen, and was replaced. Your servers keep running.\n\n\
+             These have ended, so make new ones:\n\
+             - access keys and their AWS credentials\n\
+             - logins, one-time codes, and links of invitations\n\
+             - SSH keys that {site} has generated; keys that you have imported stay\n\n\
+             These still work, but the thief may know them:\n\
+             - your password: change it\n\
+             - secrets in user-data, and first passwords of Windows: change them\n\
+             - the keys of webhooks: delete and create each webhook\n\
+             - the SSH host keys of your servers: a clone has a new one\n\
+             - the data in servers' backups and snapshots\n\n\
+             If `cloudctl` or an AWS tool refuses the server's certificate, log in again or get the CA \
+             from the operator. Its SHA-256 fingerprint is {fingerprint}."
+        );
+        let mut letter = self.notice(
+            format!("Renew your credentials for {}", self.name),
+            body,
+            "/instances",
+        );
+        letter.to.extend(principal::addresses(
+            self.state,
+            self.project,
+            AccessRole::Viewer,
+        ));
+        letter.to.sort();
+        letter.to.dedup();
+        Some(letter).filter(|letter| !letter.to.is_empty())
     }
 
     /// Writes that credit was added or taken back. Returns `None` for a project without an address.

@@ -4,8 +4,8 @@ use nube_present::health::load::{self, Load};
 use nube_present::health::{Check, Verdict, billing, cluster, upkeep};
 use nube_proto::v1;
 use nube_state::billing::account::project_name;
-use nube_state::cluster::clock;
 use nube_state::cluster::problem::{Finding, Severity};
+use nube_state::cluster::{ca, clock};
 use nube_state::network::proxy;
 use nube_state::network::published_name::claim::NameClaim;
 use nube_state::site::{site, webhook};
@@ -34,6 +34,7 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
     checks.extend(stored_data(state));
     checks.extend(data::host_checks(state));
     checks.extend(certificates(context, state));
+    checks.extend(ca_rotation(state));
     checks.extend(upkeep::heartbeat(
         site::is_heartbeat_paused(state),
         heartbeat_error,
@@ -245,11 +246,23 @@ fn stored_data(state: &State) -> Vec<Check> {
     checks.into_iter().flatten().collect()
 }
 
+/// Reports a rotation of the CA that waits for the operator.
+fn ca_rotation(state: &State) -> Option<Check> {
+    /// Controllers that run change their certificates within seconds.
+    const CONTROLLERS_MS: u64 = 60_000;
+    let rotation = ca::unfinished(state)?;
+    let is_late = match rotation.stage {
+        ca::Stage::Controllers => state.time.since_ms(rotation.begun_at) > CONTROLLERS_MS,
+        _ => state.time >= rotation.deadline(),
+    };
+    (rotation.is_after_leak || is_late).then(|| upkeep::ca_rotation(rotation.is_after_leak))
+}
+
 /// Checks the certificates that nothing renews. The site's certificate is left out, because another
 /// check reports its failed orders.
 fn certificates(context: &Context, state: &State) -> Vec<Check> {
     let config = &context.config;
-    let ca_advice = "take a cluster backup and restore it, which makes a new CA";
+    let ca_advice = "run `cloudctl cluster rotate-ca`";
     let api_advice = "replace the files of `api_certificate` on every controller";
     let own_chain = config.api_certificate.as_ref().map(|files| &files.chain);
     let certificates = [

@@ -70,7 +70,7 @@ impl Console {
 
     async fn connect(&self, protocols: &[&str]) -> TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
-        roots.add(self.tls.identity().ca().clone()).expect("a CA");
+        roots.add(self.tls.identity().anchors().ca).expect("a CA");
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -104,7 +104,7 @@ async fn browsers_get_http2_and_a_certificate_that_they_support() {
     let session = stream.get_ref().1;
     assert_eq!(session.alpn_protocol(), Some(&b"h2"[..]));
     let leaf = &session.peer_certificates().expect("a chain")[0];
-    for der in [leaf, console.tls.identity().ca()] {
+    for der in [leaf, &console.tls.identity().anchors().ca] {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).expect("a certificate");
         let signature = &certificate.signature_algorithm.algorithm;
         assert_eq!(*signature, OID_SIG_ECDSA_WITH_SHA256);

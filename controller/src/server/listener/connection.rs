@@ -91,6 +91,15 @@ impl Connection {
         self.0.closed.cancel();
     }
 
+    /// Closes the connection when the future completes, unless it has ended before.
+    pub fn close_when(&self, event: impl Future<Output = ()> + Send + 'static) {
+        let closed = self.0.closed.clone();
+        tokio::spawn(async move {
+            closed.run_until_cancelled(event).await;
+            closed.cancel();
+        });
+    }
+
     /// Sets the deadline to the expiry of this DER certificate, or to shortly from now if it is
     /// not valid now.
     pub(super) fn ends_with(&self, certificate: &[u8]) {
@@ -109,6 +118,7 @@ impl Connection {
 impl Drop for Shared {
     fn drop(&mut self) {
         self.unproven.leave(self.ticket);
+        self.closed.cancel();
     }
 }
 
@@ -205,7 +215,7 @@ impl Guarded {
         }
     }
 
-    pub(super) fn connection(&self) -> &Connection {
+    pub fn connection(&self) -> &Connection {
         &self.connection
     }
 

@@ -152,7 +152,7 @@ impl World {
         version: &'static SupportedProtocolVersion,
     ) -> TlsConnector {
         let mut roots = RootCertStore::empty();
-        roots.add(self.tls.identity().ca().clone()).expect("a root");
+        roots.add(self.tls.identity().anchors().ca).expect("a root");
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[version])
             .expect("a version")

@@ -9,7 +9,7 @@ use nube_os::s3::Credentials;
 use nube_state::State;
 use nube_state::storage::upload;
 
-use crate::auth::secret::Secret;
+use crate::auth::secret::{Secret, SecretFile};
 use crate::config::{self, Config};
 use crate::images::blob::Blobs;
 use crate::images::target::{self, Form, Listed, Location, S3, Target};
@@ -59,7 +59,8 @@ impl Source {
                 });
             }
         };
-        let secret = Secret::load(secret.context("a target needs --cluster-secret")?)?;
+        let secret = SecretFile::load(secret.context("a target needs --cluster-secret")?)?;
+        let secret = Secret::first_of(secret.into());
         let opened = Self::from_target(&location, &secret, args).await;
         opened.with_context(|| location.to_string())
     }

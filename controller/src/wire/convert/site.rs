@@ -116,6 +116,7 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
         Topic::Closed { name, .. } => format!("closure of {name}"),
         Topic::Credit(_) => "change of credit".to_owned(),
         Topic::Ending(_) => "end of a child project".to_owned(),
+        Topic::SecretLeaked => "leaked secret".to_owned(),
         Topic::ParentLimit => "limit of the parent project".to_owned(),
     };
     v1::Mail {

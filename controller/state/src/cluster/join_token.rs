@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{JOIN_TOKEN_LIFE_MS, JOIN_TOKENS_MAX};
 use nube_types::{Name, NodeId, TimestampMs};
 
+use crate::cluster::ca;
 use crate::cluster::event::Note;
 use crate::cluster::member::{self, Member};
 use crate::cluster::trust::{self, Ceiling};
@@ -123,6 +124,7 @@ pub(crate) fn create(state: &mut State, command: &CreateJoinToken) -> Result<Out
     if state.join_tokens.get(&command.hash).is_some() {
         return Err(Refusal::IdTaken("of the join token".to_owned()));
     }
+    ca::check_join(state, command.role)?;
     match command.role {
         JoinRole::Controller => {
             member::next_id(state, &command.name)?;
@@ -153,10 +155,14 @@ pub(crate) fn create(state: &mut State, command: &CreateJoinToken) -> Result<Out
     Ok(Outcome::JoinToken(expires_at))
 }
 
-/// Refuses the name of a reachable host, which a new installation must not take over.
+/// Returns whether a new installation must not take this host over.
+fn is_in_use(state: &State, host: &crate::Node) -> bool {
+    host.reachable && !ca::must_join_again(state, host)
+}
+
 fn check_host(state: &State, name: &Name) -> Result<(), Refusal> {
-    let is_reachable_with_name = |node: &crate::Node| node.facts.name == *name && node.reachable;
-    if state.hosts().any(is_reachable_with_name) {
+    let mut named = state.hosts().filter(|host| host.facts.name == *name);
+    if named.any(|host| is_in_use(state, host)) {
         return Err(Refusal::NameTaken {
             kind: Kind::Node,
             name: name.clone(),
@@ -187,6 +193,7 @@ pub(crate) fn redeem(state: &mut State, command: &RedeemJoinToken) -> Result<Out
         }
         return Ok(Outcome::Joined(spent.joined));
     }
+    ca::check_join(state, requested_role)?;
     let joined = match &command.address {
         Some(address) => join_controller(state, &token.name, address)?,
         None => join_agent(state, &token, command)?,
@@ -229,7 +236,7 @@ fn join_agent(
     let named = |node: &&crate::Node| node.facts.name == name;
     let (node, agent_epoch) = match state.hosts().find(named) {
         // The host reconnected after the token was created.
-        Some(host) if host.reachable => return Err(Refusal::TokenRefused),
+        Some(host) if is_in_use(state, host) => return Err(Refusal::TokenRefused),
         Some(host) => (host.facts.id, host.facts.agent_epoch),
         None if state.nodes.get(&new_id).is_some() => {
             return Err(Refusal::IdTaken(new_id.to_string()));
@@ -237,7 +244,13 @@ fn join_agent(
         None => (new_id, 0),
     };
     let installation = trust::installation(&command.public_key_hash);
-    trust::admit(state, node, &name, installation, &token.ceiling);
+    // A host that only changes its CA keeps its ceiling.
+    let host = state.nodes.get(&node);
+    let kept_ceiling = host
+        .filter(|host| ca::must_join_again(state, host) && token.ceiling == Ceiling::default())
+        .and_then(|host| host.trust.ceiling.clone());
+    let ceiling = kept_ceiling.as_ref().unwrap_or(&token.ceiling);
+    trust::admit(state, node, &name, installation, ceiling);
     Ok(Joined::Agent {
         node,
         name,

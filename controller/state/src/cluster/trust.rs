@@ -93,6 +93,9 @@ pub struct Trust {
     /// Its last traffic report exceeded its link's capacity.
     #[n(4)]
     pub boasts: bool,
+    /// The CA whose certificate it has confirmed in a rotation.
+    #[n(5)]
+    pub ca: Option<crate::cluster::ca::Fingerprint>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

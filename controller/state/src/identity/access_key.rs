@@ -231,6 +231,13 @@ fn delete_with_dependents(state: &mut State, keys: Vec<AccessKeyId>) {
     }
 }
 
+pub(crate) fn forget_all(state: &mut State) {
+    for id in Vec::from_iter(state.access_keys.iter().map(Record::key)) {
+        state.access_keys.remove(&id);
+        state.ended_sessions.remove(&id);
+    }
+}
+
 /// Ends every key whose secret the principal knows.
 pub(crate) fn forget_principal(state: &mut State, principal: PrincipalId) {
     forget(state, |key| key.is_known_to(principal));

@@ -56,6 +56,9 @@ pub struct Totp {
     /// One bit for each recovery code.
     #[n(2)]
     pub spent: u16,
+    /// The generation of the cluster secret that the derivation uses.
+    #[n(3)]
+    pub generation: Option<crate::cluster::secret::GenerationId>,
 }
 
 /// A code that the proposer has verified.

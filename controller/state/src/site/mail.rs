@@ -109,6 +109,9 @@ pub enum Topic {
     /// A limit or a suspension of its parent has halted a child's instances.
     #[n(13)]
     ParentLimit,
+    /// The cluster secret has leaked, and the project has to renew its credentials.
+    #[n(14)]
+    SecretLeaked,
 }
 
 /// A limit is about to stop a project's instances.

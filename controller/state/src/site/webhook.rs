@@ -13,6 +13,7 @@ use crate::billing::books;
 use crate::billing::budget::Threshold;
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
+use crate::cluster::secret::{self, GenerationId};
 use crate::identity::project;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource;
@@ -51,6 +52,9 @@ pub struct Webhook {
     pub last_attempt: Option<TimestampMs>,
     #[n(2)]
     pub last_error: Option<String>,
+    /// The generation of the cluster secret from which its key is derived.
+    #[n(3)]
+    pub generation: Option<GenerationId>,
 }
 
 impl Record for Webhook {
@@ -260,6 +264,7 @@ pub(crate) fn create(state: &mut State, command: &CreateWebhook) -> Result<Outco
         spec: command.clone(),
         last_attempt: None,
         last_error: None,
+        generation: secret::current(state),
     });
     Ok(Outcome::Made(id.0))
 }

@@ -13,6 +13,7 @@ mod limits;
 mod property;
 mod published_name;
 mod room;
+mod rotation;
 mod routes;
 mod script;
 mod segment;

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 
 use nube_billing::{UsageInterval, verify};
 use nube_state::billing::budget::Action;
+use nube_state::cluster::ca;
 use nube_state::cluster::hash_check::CheckStateHash;
 use nube_state::cluster::{clock, operation};
 use nube_state::command::{Command, Envelope, NewInstance, Observed, PowerAction};
@@ -239,7 +240,7 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 30] = [
+const CONSEQUENCES: [&str; 31] = [
     "backup.damaged",
     "backup.repaired",
     "backup.suspect",
@@ -270,6 +271,7 @@ const CONSEQUENCES: [&str; 30] = [
     "volume.displaced",
     "volume.restored",
     "webhook.failed",
+    "project.secrets_leaked",
 ];
 
 /// No authenticated client sends it, so a request id adds no audit record.
@@ -317,6 +319,7 @@ fn is_internal(command: &Command) -> bool {
             | Command::SurveyLinks(_)
             | Command::ReportSleep(_)
             | Command::ChangeRoom(_)
+            | Command::ChangeCa(ca::Change::ConfirmControllers(_) | ca::Change::ConfirmHost { .. })
     ) || storage::is_internal(command)
 }
 
@@ -558,6 +561,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         1 => routes::sequence(),
         1 => room::sequence(),
         1 => memory::sequence(),
+        1 => Just(crate::rotation::after_leak(NodeId(1))),
         1 => Just(fixture::recorded::by_version()[1].clone()),
         1 => Just(billing::settings()),
         1 => Just([billing::closing(), billing::corrections()].concat()),

@@ -65,6 +65,7 @@ fn with_totp() -> TestCluster {
         code: Some(Code::Step(10)),
         password_sealed: None,
         seed: Some(7),
+        generation: None,
     };
     cluster.done(change(ChangePerson::Credentials(new)));
     cluster

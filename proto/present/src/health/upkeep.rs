@@ -14,6 +14,7 @@ const CLUSTER_BACKUPS: &str = "cluster backups";
 const WEBHOOKS: &str = "webhooks";
 const HEARTBEAT: &str = "heartbeat";
 pub const CA_CERTIFICATE: &str = "cluster's CA";
+const CA_ROTATION: &str = "CA rotation";
 pub const API_CERTIFICATE: &str = "API certificate";
 pub const WILDCARD_CERTIFICATE: &str = "names' certificate";
 const PUBLISHED_NAMES: &str = "published names";
@@ -22,7 +23,8 @@ const BACKGROUND_WORK: &str = "background work: ";
 const DISKS_OF: &str = "disks of ";
 const COPIES_ON: &str = "copies on ";
 /// The name of each check here begins with one of these.
-pub(super) const NAMES: [&str; 13] = [
+pub(super) const NAMES: [&str; 14] = [
+    CA_ROTATION,
     DISK_BACKUPS,
     DAMAGED_FILES,
     CLUSTER_BACKUPS,
@@ -93,6 +95,20 @@ pub fn certificate(name: &str, expires_at_ms: u64, now_ms: u64, todo: &str) -> O
             Some(Check::warn(AREA, name, format!("expires at {end}"), todo))
         }
         _ => None,
+    }
+}
+
+/// Describes a rotation of the CA that cannot finish by itself.
+pub fn ca_rotation(is_after_leak: bool) -> Check {
+    let todo = "`cloudctl cluster ca` shows what is left to do";
+    match is_after_leak {
+        true => Check::fail(AREA, CA_ROTATION, "the leaked CA is still accepted", todo),
+        false => Check::warn(
+            AREA,
+            CA_ROTATION,
+            "some machines still use the old CA",
+            todo,
+        ),
     }
 }
 

@@ -7,5 +7,6 @@ pub mod problem;
 pub mod process;
 pub mod s3;
 pub mod space;
+pub mod speed;
 pub mod user_ids;
 pub mod version;

@@ -18,26 +18,15 @@ use crate::{ALPN, Error, Identity, SERVER_NAME, provider};
 /// Makes connections that all use the same identity.
 #[derive(Clone)]
 pub struct Dialer {
-    connector: TlsConnector,
+    identity: Arc<Identity>,
 }
 
 impl Dialer {
-    /// Trusts only the CA of this identity.
+    /// Trusts only the CAs of this identity.
     pub fn new(identity: &Arc<Identity>) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        roots.add(identity.ca().clone()).map_err(Error::Key)?;
-        let builder = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(Error::Key)?;
-        let identity = Arc::clone(identity);
-        let mut config = builder
-            .with_root_certificates(roots)
-            .with_client_cert_resolver(identity);
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed session would keep the certificate of the first one.
-        config.resumption = rustls::client::Resumption::disabled();
+        connector(identity)?;
         Ok(Self {
-            connector: TlsConnector::from(Arc::new(config)),
+            identity: Arc::clone(identity),
         })
     }
 
@@ -51,29 +40,49 @@ impl Dialer {
 
     /// A channel that connects when it is first used, and again after it broke.
     pub fn lazy(&self, endpoint: &Endpoint) -> Channel {
-        endpoint.connect_with_connector_lazy(service(self.connector.clone()))
+        let identity = Arc::clone(&self.identity);
+        endpoint.connect_with_connector_lazy(service(move || connector(&identity)))
     }
 
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-        endpoint
-            .connect_with_connector(service(self.connector.clone()))
-            .await
+        let identity = Arc::clone(&self.identity);
+        let service = service(move || connector(&identity));
+        endpoint.connect_with_connector(service).await
     }
+}
+
+/// Each connection gets its own, because the CA can be replaced.
+fn connector(identity: &Arc<Identity>) -> Result<TlsConnector, Error> {
+    let anchors = identity.anchors();
+    let mut roots = RootCertStore::empty();
+    for ca in anchors.previous.into_iter().chain([anchors.ca]) {
+        roots.add(ca).map_err(Error::Key)?;
+    }
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(Error::Key)?;
+    let identity = Arc::clone(identity);
+    let mut config = builder
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(identity);
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    Ok(TlsConnector::from(Arc::new(config)))
 }
 
 /// The connector that tonic uses.
 pub(crate) fn service(
-    connector: TlsConnector,
+    connector: impl Fn() -> Result<TlsConnector, Error> + Send + 'static,
 ) -> impl tower::Service<Uri, Response = TokioIo<TlsStream<TcpStream>>, Error = io::Error, Future: Send>
 + Send
 + 'static {
-    tower::service_fn(move |uri: Uri| dial(connector.clone(), uri))
+    tower::service_fn(move |uri: Uri| dial(connector(), uri))
 }
 
 async fn dial(
-    connector: TlsConnector,
+    connector: Result<TlsConnector, Error>,
     uri: Uri,
 ) -> Result<TokioIo<TlsStream<TcpStream>>, io::Error> {
+    let connector = connector.map_err(io::Error::other)?;
     let wrong = |text: &str| io::Error::new(io::ErrorKind::InvalidInput, text.to_owned());
     let address = uri.authority().ok_or_else(|| wrong("no address"))?;
     let tcp = TcpStream::connect(address.as_str()).await?;

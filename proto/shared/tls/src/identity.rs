@@ -35,14 +35,42 @@ pub struct Files {
 #[derive(Debug)]
 pub struct Identity {
     files: Files,
-    ca: CertificateDer<'static>,
     current: ArcSwap<Current>,
+}
+
+/// The CA that a process trusts, and the certificates that ease its replacement.
+#[derive(Debug, Clone)]
+pub struct Anchors {
+    pub ca: CertificateDer<'static>,
+    /// Each certifies a CA with the key of the one before it, so that a peer which knows only an
+    /// earlier CA accepts this process.
+    pub links: Vec<CertificateDer<'static>>,
+    /// The CA that is being replaced, while controllers may still use it.
+    pub previous: Option<CertificateDer<'static>>,
+}
+
+impl Anchors {
+    fn only(ca: CertificateDer<'static>) -> Self {
+        Self {
+            ca,
+            links: Vec::new(),
+            previous: None,
+        }
+    }
+
+    /// The CA is sent with a certificate, because a new host knows only its fingerprint and looks for
+    /// it in the chain. It comes last, because OpenSSL ends its search at a self-signed certificate.
+    fn chain(&self, certificate: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
+        let issuers = self.links.iter().chain([&self.ca]).cloned();
+        std::iter::once(certificate).chain(issuers).collect()
+    }
 }
 
 #[derive(Debug)]
 struct Current {
     key: Arc<CertifiedKey>,
     life: Life,
+    anchors: Anchors,
 }
 
 impl Identity {
@@ -53,7 +81,6 @@ impl Identity {
         let current = stored(&files, &ca)?;
         Ok(Arc::new(Self {
             files,
-            ca,
             current: ArcSwap::from_pointee(current),
         }))
     }
@@ -64,7 +91,7 @@ impl Identity {
         let subject = "the new identity";
         let current = Current::new(
             first_certificate(certificate_pem.as_bytes(), subject)?,
-            self.ca.clone(),
+            self.anchors(),
             private_key(key_pem.as_bytes(), subject)?,
         )?;
         let files = &self.files;
@@ -85,8 +112,32 @@ impl Identity {
         self.current.load().life
     }
 
-    pub fn ca(&self) -> &CertificateDer<'static> {
-        &self.ca
+    pub fn anchors(&self) -> Anchors {
+        self.current.load().anchors.clone()
+    }
+
+    pub fn certificate(&self) -> CertificateDer<'static> {
+        self.current.load().key.cert[0].clone()
+    }
+
+    /// Changes what new connections trust and present. It must not run beside [`Self::replace`].
+    pub fn set_anchors(&self, anchors: Anchors) {
+        let chain = anchors.chain(self.certificate());
+        self.current.store(Arc::new(Current {
+            key: Arc::new(CertifiedKey::new(chain, Arc::clone(&self.certified().key))),
+            life: self.life(),
+            anchors,
+        }));
+    }
+
+    /// Trusts only this CA from now on, first on disk and then for new connections.
+    pub fn replace_ca(&self, ca_pem: &str) -> Result<(), Error> {
+        let ca = first_certificate(ca_pem.as_bytes(), "the new CA")?;
+        if ca != self.anchors().ca {
+            write(&self.files.ca, ca_pem.as_bytes(), PUBLIC)?;
+            self.set_anchors(Anchors::only(ca));
+        }
+        Ok(())
     }
 
     fn certified(&self) -> Arc<CertifiedKey> {
@@ -111,19 +162,18 @@ impl ResolvesClientCert for Identity {
 }
 
 impl Current {
-    /// The CA is sent with the certificate, because a new host knows only its
-    /// fingerprint and looks for it in the chain.
     fn new(
         certificate: CertificateDer<'static>,
-        ca: CertificateDer<'static>,
+        anchors: Anchors,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
         let life = Life::from_certificate(&certificate)?;
-        let key =
-            CertifiedKey::from_der(vec![certificate, ca], key, &provider()).map_err(Error::Key)?;
+        let key = CertifiedKey::from_der(anchors.chain(certificate), key, &provider())
+            .map_err(Error::Key)?;
         Ok(Self {
             key: Arc::new(key),
             life,
+            anchors,
         })
     }
 }
@@ -134,7 +184,7 @@ fn stored(files: &Files, ca: &CertificateDer<'static>) -> Result<Current, Error>
     let certificate = first_certificate(&read(&files.certificate)?, &name)?;
     let with_key_file = |path: &Path| {
         let key = private_key(&read(path)?, &path.display().to_string())?;
-        Current::new(certificate.clone(), ca.clone(), key)
+        Current::new(certificate.clone(), Anchors::only(ca.clone()), key)
     };
     let next = files.key.with_added_extension(NEXT);
     match with_key_file(&files.key) {

@@ -3,9 +3,11 @@
 //!
 //! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
 //! connections), `pin` (the first connection of a joining host), `request` (a new key),
-//! `shared_key` (connections between hosts). `ssh_key` reads users' public keys, some of whose forms
+//! `shared_key` (connections between hosts), `ca` (files with the certificates of CAs).
+//! `ssh_key` reads users' public keys, some of whose forms
 //! are those of certificates.
 
+pub mod ca;
 pub mod dial;
 pub mod identity;
 pub mod lifetime;
@@ -20,7 +22,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 
 pub use dial::Dialer;
-pub use identity::{Files, Identity};
+pub use identity::{Anchors, Files, Identity};
 pub use lifetime::Life;
 pub use request::KeyRequest;
 

@@ -89,7 +89,7 @@ pub async fn connect(endpoint: &Endpoint, fingerprint: [u8; 32]) -> Result<Chann
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN.to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
-    let service = dial::service(connector);
+    let service = dial::service(move || Ok(connector.clone()));
     endpoint
         .connect_with_connector(service)
         .await

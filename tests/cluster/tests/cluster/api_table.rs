@@ -83,11 +83,11 @@ NatGatewayService: CreateNatGateway m, DeleteNatGateway m, ListNatGateways v
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
-NodeService: OfferDevice a, SetNodeOvercommit a
+NodeService: MeasureNode a, OfferDevice a, SetNodeOvercommit a
 OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperations v
 OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
-PeerService: CheckFile C, Forward C, ReadClock C
+PeerService: CheckCa C, CheckFile C, Forward C, ReadClock C, StageKeys C
 PersonService: CancelInvitation p, ConfirmPerson a, CreateResetLink a, Invite p, ListInvitations p
 PersonService: RemoveUser p, ResetCodes a
 PrefixListService: CreatePrefixList m, DeletePrefixList m, ListPrefixLists v, UpdatePrefixList m
@@ -99,6 +99,7 @@ ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
 RestoreService: PreviewRecovery o, PreviewRestore v, RecoverNode a, RestoreInstance m
 RestoreService: RestoreVolume m
+RotationService: DraftSecret a, FinishCaRotation a, GetCa s, RotateCa a, RotateSecret a
 RouteService: AttachGateway m, CreateGateway m, CreateRouteTable m, DeleteGateway m
 RouteService: DeleteRouteTable m, ListGateways v, ListRouteTables v, SetDefaultRoute m
 RouteService: SetAclEntry m, SetSubnetRouteTable m

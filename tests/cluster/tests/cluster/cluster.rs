@@ -8,6 +8,7 @@ pub mod leader_kills;
 pub mod membership;
 pub mod partitions;
 pub mod renewal;
+pub mod rotation;
 pub mod scheduled_backup;
 pub mod shares;
 pub mod upkeep;

@@ -34,7 +34,7 @@ type Action = fn(&mut World) -> Result<Played>;
 type Once = (&'static str, fn(&mut World) -> Result<()>);
 
 /// The actions of a history, each with its weight in the random choice.
-const ACTIONS: [(u32, Action); 42] = [
+const ACTIONS: [(u32, Action); 43] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -75,11 +75,12 @@ const ACTIONS: [(u32, Action); 42] = [
     (8, hosts::relocate),
     (2, hosts::maintain),
     (1, hosts::back_up_cluster),
+    (1, hosts::rotate_keys),
     (3, hosts::kill),
     (3, hosts::restore_cluster),
 ];
 /// Methods that chance may leave out, with the actions that lead to them.
-const RARE: [(&str, Action); 27] = [
+const RARE: [(&str, Action); 28] = [
     ("SleepInstance", guests::sleep),
     ("WakeInstance", guests::wake),
     ("ResizeInstance", guests::resize),
@@ -112,6 +113,7 @@ const RARE: [(&str, Action); 27] = [
         "SetClusterBackupSchedule DeleteClusterBackupSchedule",
         hosts::back_up_cluster,
     ),
+    ("RotateCa FinishCaRotation RotateSecret", hosts::rotate_keys),
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
@@ -375,9 +377,10 @@ fn the_saved_memory_of_a_vm_matches_the_model() -> Result<()> {
 #[ignore = "suite cluster"]
 fn maintenance_and_cluster_backups_match_the_model() -> Result<()> {
     let history = |world: &mut World| {
-        let actions: [Action; 4] = [
+        let actions: [Action; 5] = [
             disks::launch_with_volume,
             hosts::maintain,
+            hosts::rotate_keys,
             hosts::back_up_cluster,
             hosts::maintain,
         ];

@@ -75,6 +75,7 @@ fn save(
         hypervisor_version: "7.2.0".to_owned(),
         copy_problem: String::new(),
         pause_ms: 80,
+        generation: nube_state::cluster::secret::current(state),
     };
     let image = RegisterImage {
         project: source.project,

@@ -3,11 +3,12 @@
 
 use nube_state::billing::invoice::numbering;
 use nube_state::cluster::backup_schedule::{self, Attempt, Plan};
-use nube_state::cluster::member::NewMember;
+use nube_state::cluster::member::{self, NewMember};
 use nube_state::cluster::problem::{ChangeProblems, Finding, Severity};
+use nube_state::cluster::{ca, secret};
 use nube_state::command::EvacuateNode;
 use nube_state::{Command, State};
-use nube_types::{OperationId, ProjectId};
+use nube_types::{NodeId, OperationId, ProjectId};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -21,7 +22,7 @@ pub fn draw(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Co
     let are_all_open = state
         .hosts()
         .all(|host| !host.drained && host.impairment.is_none());
-    Some(match random.random_range(0..10) {
+    Some(match random.random_range(0..11) {
         0 if are_all_open => Command::BeginMaintenance(EvacuateNode {
             node,
             first_operation: OperationId(random.random()),
@@ -45,6 +46,7 @@ pub fn draw(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Co
         }
         8 => Command::ClaimRoll(random.random_range(0..2)),
         9 => Command::ReleaseRoll(random.random_range(0..2)),
+        10 => rotate(random, state, node),
         _ => Command::ChangeProblems(
             random.random_bool(0.5).then_some(project),
             change_problems(random),
@@ -59,6 +61,34 @@ fn reopen_host(random: &mut StdRng, state: &State) -> Option<Command> {
         Some(_) => Command::SetNodeImpairment(closed.facts.id, None),
         None => Command::EndMaintenance(closed.facts.id, OperationId(random.random())),
     })
+}
+
+/// Takes the next step of a rotation. The simulated network has no keys, and its clients could not do
+/// without their access keys, so no secret leaks.
+fn rotate(random: &mut StdRng, state: &State, node: NodeId) -> Command {
+    let members = member::present(state).map(|member| member.id).collect();
+    let change = match ca::unfinished(state) {
+        _ if random.random_bool(0.3) => {
+            return Command::ChangeSecret(secret::Change::Rotate {
+                id: secret::GenerationId(random.random()),
+                is_after_leak: false,
+                previous: secret::current(state),
+                members,
+            });
+        }
+        None => ca::Change::Begin {
+            new_ca: random.random::<[u8; 32]>().into(),
+            is_after_leak: false,
+            members,
+        },
+        Some(rotation) if random.random_bool(0.3) => ca::Change::ConfirmHost {
+            node,
+            installation: 0,
+            ca: rotation.new_ca,
+        },
+        Some(_) => ca::Change::Finish { force: true },
+    };
+    Command::ChangeCa(change)
 }
 
 fn back_up(random: &mut StdRng, state: &State) -> Command {

@@ -74,6 +74,14 @@ pub enum Cluster {
         #[command(flatten)]
         confirm: crate::args::Confirm,
     },
+    /// Show the cluster's CA, and who still depends on the one before it.
+    Ca {
+        /// Print the certificates that clients should trust.
+        #[arg(long)]
+        pem: bool,
+    },
+    RotateCa(super::rotation::RotateCa),
+    RotateSecret(super::rotation::RotateSecret),
     /// Accept cluster time after it has skipped ahead by more than a day.
     ///
     /// Months then close, spending limits act and instances expire, none of which can be undone.

@@ -1,15 +1,19 @@
-//! `cluster renew-certificate` and `cluster revoke-certificates`, and the renewal before any command.
+//! `cluster renew-certificate` and `cluster revoke-certificates`, and what any command renews.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use nube_client::error::{Context, Error, Result};
+use nube_os::durable;
 use nube_os::process::quietly;
 use nube_present::text::time;
-use nube_proto::v1::{RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest};
-use nube_tls::{Files, Identity, KeyRequest};
+use nube_proto::v1::{
+    GetCaRequest, RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest,
+};
+use nube_tls::{Files, Identity, KeyRequest, ca};
 use rustix::fs::Access;
+use rustls::pki_types::CertificateDer;
 
 use crate::args::{Confirm, Global};
 use crate::client::lock_certificate;
@@ -17,6 +21,7 @@ use crate::commands::App;
 use crate::commands::cluster::system::HOME;
 use crate::commands::cluster::up::layout::binary;
 use crate::config::Locations;
+use crate::files::read_text;
 use crate::output::now_ms;
 use crate::output::progress::warn;
 
@@ -89,6 +94,57 @@ fn files(global: &Global) -> Result<Option<Files>> {
         }))
 }
 
+fn hurried(global: &Global) -> Global {
+    Global {
+        timeout: Some(RENEWAL_MAX),
+        request_id: None,
+        ..global.clone()
+    }
+}
+
+/// Takes the cluster's new CA and a certificate from it, if a response to the command has announced one.
+pub async fn follow_ca(global: &Global) {
+    if let Err(error) = take_announced_ca(&hurried(global)).await {
+        let cause = error.lines().next().unwrap_or_default();
+        warn(&format!(
+            "the cluster has a new CA, which was not stored: {cause}"
+        ));
+    }
+}
+
+async fn take_announced_ca(global: &Global) -> Result<()> {
+    let announced = crate::client::announced_cas();
+    let Some(newest) = announced.first() else {
+        return Ok(());
+    };
+    let profile = Locations::from_options(global)?.read()?;
+    let mut trusted = read_text(&profile.ca)?;
+    if !ca::has_exactly(&trusted, &announced) {
+        let client = crate::client::open(global)?;
+        let answer = client.call("get the CA", GetCaRequest {}).await?;
+        trusted = ca::updated(&trusted, &answer.certificates);
+        let _lock = lock_certificate(&profile.ca);
+        durable::replace(&profile.ca, trusted.as_bytes(), durable::PUBLIC)
+            .context(format!("`{}`", profile.ca.display()))?;
+    }
+    let Some(certificate) = &profile.cert else {
+        return Ok(());
+    };
+    let own = ca::certificates(&read_text(certificate)?);
+    let is_signer = |ca: &_| own.first().is_some_and(|own| has_signed(ca, own));
+    let mut cas = ca::certificates(&trusted).into_iter();
+    match cas.any(|known| ca::fingerprint(&known) == *newest && is_signer(&known)) {
+        true => Ok(()),
+        false => replace(global).await.map(drop),
+    }
+}
+
+fn has_signed(ca: &CertificateDer<'_>, certificate: &CertificateDer<'_>) -> bool {
+    let parse = |der| x509_parser::parse_x509_certificate(der).ok();
+    let both = parse(ca).zip(parse(certificate));
+    both.is_some_and(|((_, ca), (_, leaf))| leaf.verify_signature(Some(ca.public_key())).is_ok())
+}
+
 /// Renews the context's certificate if that is due. It skips files that it cannot read, which the
 /// command itself reports, and files that it cannot write, which `doctor` reports.
 pub async fn renew_if_due(global: &Global) {
@@ -107,12 +163,7 @@ pub async fn renew_if_due(global: &Global) {
     drop(lock);
     let now_s = now_ms() / 1_000;
     let renewed = if life.is_valid(now_s) && life.is_due(now_s, 0.0) {
-        let hurried = Global {
-            timeout: Some(RENEWAL_MAX),
-            request_id: None,
-            ..global.clone()
-        };
-        replace(&hurried).await.map(drop)
+        replace(&hurried(global)).await.map(drop)
     } else if now_s >= life.expires_s && dir == Path::new(HOME).join("pki") {
         certify_on_controller()
     } else {

@@ -39,9 +39,10 @@ pub async fn enroll_again(
     let staging = dir.join(STAGING);
     let (answer, _) = enroll(app, &staging, args, token).await?;
     let settings = fs::read_to_string(&config).context(format!("`{}`", config.display()))?;
-    let has_new_ca = fs::read(dir.join("ca.pem")).is_ok_and(|old| old != answer.ca.as_bytes());
-    let new_settings =
-        with_identity(&settings, &answer, has_new_ca).context(format!("`{}`", config.display()))?;
+    let is_new_cluster = fs::read_to_string(dir.join("ca.pem"))
+        .is_ok_and(|old| !nube_tls::ca::is_same_cluster(&old, &answer.ca));
+    let new_settings = with_identity(&settings, &answer, is_new_cluster)
+        .context(format!("`{}`", config.display()))?;
     stop(!settings.contains(&answer.node_id))?;
 
     let adopt = || {

@@ -48,7 +48,7 @@ pub struct Join {
     #[arg(long, value_name = "ZONE", conflicts_with = "controller-role")]
     pub zone: Option<String>,
     /// Nodes only: replace the key of a host that has joined before, and keep its settings and disks.
-    /// Use it after a restore of the cluster too. If the host was removed, its disks become volumes of
+    /// Use it after a restore of the cluster or a leak of its CA too. If the host was removed, its disks become volumes of
     /// their projects.
     #[arg(long, conflicts_with_all = ["controller-role", "zone"])]
     pub again: bool,

@@ -19,7 +19,7 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
     // A restored cluster has a new CA.
     if !args.again {
         refuse_another_cluster(Service::Agent, token).map_err(|error| {
-            error.detail("if that cluster was restored from a backup, add --again")
+            error.detail("if that cluster was restored from a backup or has a new CA, add --again")
         })?;
     }
     let unit = service.unit();

@@ -180,6 +180,7 @@ fn print_result(
         "index": restored.index,
         "state_hash": restored.state_hash,
         "aside": restored.aside,
+        "precedes_leak": restored.precedes_leak,
         "sleeping_keys": restored.sleeping_keys,
         "other_nodes": foreign,
         "billing_note": restored.billing_note,

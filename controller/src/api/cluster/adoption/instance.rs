@@ -54,11 +54,15 @@ pub fn command(
         } else {
             name
         };
+        let own_secret = secret.with_host_key(id, &held.ssh_host_public_key);
+        let host_key = own_secret
+            .unwrap_or_else(|| secret.first())
+            .ssh_host_key(id);
         let new = NewInstance {
             id,
             name: field::host_name("name", name)?,
             node,
-            ssh_host_public_key: secret::public_text(&secret.ssh_host_key(id)),
+            ssh_host_public_key: secret::public_text(&host_key),
             explanation: None,
         };
         record(state, secret, (network, image), held, new)

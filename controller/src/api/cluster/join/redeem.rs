@@ -15,7 +15,7 @@ use x509_parser::prelude::FromDer;
 use super::{invalid_csr, issue, token};
 use crate::auth::identity;
 use crate::auth::identity::Role;
-use crate::auth::pki::CsrError;
+use crate::auth::pki::{CsrError, Issuer};
 use crate::context::Context;
 use crate::wire::{field, status};
 
@@ -23,7 +23,9 @@ use crate::wire::{field, status};
 const DRAWS: usize = 3;
 
 pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
-    let hash = token::hash_of(&request.token, &context.issuer.fingerprint());
+    let authority = context.tls.authorities().now();
+    let issuer = &authority.current;
+    let hash = token::hash_of(&request.token, &issuer.fingerprint());
     let hash = hash.ok_or_else(refused)?;
     if !is_known(&context.views.now(), &hash) {
         // This controller may lag behind the one that created the token. A forged token costs one
@@ -34,7 +36,7 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
     let csr = &request.certificate_signing_request;
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
     // Sign under a dummy name first, so that an invalid CSR does not use up the token.
-    issue(context, Role::Agent, "trial", csr)?;
+    issue(context, issuer, Role::Agent, "trial", csr)?;
     let public_key_hash = key_hash(csr).ok_or_else(|| invalid_csr(&CsrError::Malformed))?;
     let joined = redeem(context, hash, public_key_hash, address).await?;
     let (role, name) = match &joined {
@@ -45,10 +47,11 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
         }
         Joined::Controller { member, .. } => (Role::Controller, member.to_string()),
     };
-    let certificate = issue(context, role, &name, csr)?;
+    let certificate = issue(context, issuer, role, &name, csr)?;
     tracing::info!(role = role.word(), name, "joined by token");
     Ok(join_response(
         context,
+        issuer,
         &context.views.now(),
         joined,
         certificate,
@@ -103,6 +106,7 @@ async fn redeem(
 
 fn join_response(
     context: &Context,
+    issuer: &Issuer,
     state: &State,
     joined: Joined,
     certificate: String,
@@ -110,7 +114,7 @@ fn join_response(
     let common = v1::JoinResponse {
         cluster_id: context.config.cluster_id.clone(),
         certificate,
-        ca: context.issuer.ca_pem().to_owned(),
+        ca: issuer.ca_pem().to_owned(),
         ..v1::JoinResponse::default()
     };
     match joined {
@@ -129,8 +133,11 @@ fn join_response(
             name: name.to_string(),
             member_id: member,
             controllers: addresses(state, v1::JoinRole::Controller),
-            cluster_secret: context.secret.text(),
-            ca_key: context.issuer.ca_key_pem(),
+            cluster_secret: context.secret().text(),
+            ca_key: match issuer.links().is_empty() {
+                true => issuer.ca_key_pem(),
+                false => issuer.bundle(),
+            },
             members: member::present(state)
                 .map(|member| v1::JoinedMember {
                     id: member.id,

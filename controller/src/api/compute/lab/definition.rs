@@ -259,7 +259,7 @@ fn server(
         links,
         is_confined: machine.is_confined,
         naming: machine.naming,
-        user_data_sealed: context.secret.seal(project, &user_data).into(),
+        user_data_sealed: context.secret().seal(project, &user_data).into(),
         digest: u64::from_be_bytes(digest),
         is_snapshot: false,
     })

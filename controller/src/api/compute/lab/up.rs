@@ -146,7 +146,7 @@ fn schedule(
 
 /// Returns a server's user-data in the clear. `owner` is the project that has the definition.
 pub fn user_data(context: &Context, owner: ProjectId, server: &Server) -> Result<Vec<u8>, Status> {
-    let opened = context.secret.open(owner, &server.user_data_sealed);
+    let opened = context.secret().open(owner, &server.user_data_sealed);
     opened.ok_or_else(|| status::fault("reading a lab", &"its files cannot be decrypted"))
 }
 
@@ -164,7 +164,7 @@ pub fn resets(context: &Context, state: &State, lab: &Lab) -> Result<Vec<Rebuild
                 image: server.image,
                 user_data_sealed: Some(
                     context
-                        .secret
+                        .secret()
                         .seal(lab.project, &user_data(context, owner, server)?),
                 ),
             });

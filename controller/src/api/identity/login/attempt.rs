@@ -5,6 +5,7 @@ use std::sync::Arc;
 use minicbor::bytes::ByteVec;
 use nube_proto::v1;
 use nube_state::billing::account;
+use nube_state::cluster::secret::GenerationId;
 use nube_state::identity::invitation::InvitationKey;
 use nube_state::identity::person::login::{LogIn, Proof};
 use nube_state::identity::person::{Code, Person};
@@ -51,7 +52,10 @@ impl<'a> Attempt<'a> {
     /// Derives the password salt of an address. Its accounts share the salt, so that a login's
     /// duration does not reveal how many there are.
     fn salt(&self, email: &str) -> String {
-        format!("{:.32}", self.context.secret.digest("salt", email))
+        format!(
+            "{:.32}",
+            self.context.secret().first().digest("salt", email)
+        )
     }
 
     /// Hashes a new password, and encrypts the hash for storage.
@@ -61,7 +65,7 @@ impl<'a> Attempt<'a> {
             .attempts
             .hash(self.source.as_deref(), password, self.salt(email))
             .await?;
-        Ok(self.context.secret.seal_text(&hash))
+        Ok(self.context.secret().seal_text(&hash))
     }
 
     /// Returns the first of these accounts that has the password.
@@ -74,7 +78,7 @@ impl<'a> Attempt<'a> {
         people.retain(|person| person.password_sealed.is_some());
         let sealed = people.iter().flat_map(|person| &person.password_sealed);
         let stored = sealed
-            .map(|hash| self.context.secret.open_text(hash))
+            .map(|hash| self.context.secret().open_text(hash))
             .collect::<Result<_, _>>();
         let stored = stored.map_err(|cause| status::fault("checking a password", &cause))?;
         let position = self.context.attempts.verify(
@@ -110,10 +114,11 @@ impl<'a> Attempt<'a> {
     pub fn check_code(
         &self,
         person: &Person,
-        new_seed: Option<u64>,
+        new_seed: Option<(u64, Option<GenerationId>)>,
         typed: &str,
     ) -> Result<Option<Code>, Status> {
-        let Some(seed) = person.totp.map(|totp| totp.seed).or(new_seed) else {
+        let stored_seed = person.totp.map(|totp| (totp.seed, totp.generation));
+        let Some((seed, generation)) = stored_seed.or(new_seed) else {
             return Ok(None);
         };
         if typed.trim().is_empty() {
@@ -123,8 +128,12 @@ impl<'a> Attempt<'a> {
             ));
         }
         self.context.attempts.count_code(person.id)?;
-        let code = Generator::new(&self.context.secret, person.id, seed)
-            .verify(typed, crate::time::wall().seconds());
+        let code = Generator::new(
+            &self.context.secret().generation(generation),
+            person.id,
+            seed,
+        )
+        .verify(typed, crate::time::wall().seconds());
         code.map(Some).ok_or_else(|| {
             self.report(format!("{}: wrong one-time code", person.email));
             status::invalid(
@@ -172,7 +181,7 @@ impl<'a> Attempt<'a> {
             .and_then(|(project, _)| project)
             .or(person::default_project(&state, person));
         let token =
-            Token::Login { person, login }.sign(&context.secret, &context.config.cluster_id);
+            Token::Login { person, login }.sign(&context.secret(), &context.config.cluster_id);
         Ok(Response::new(v1::Login {
             token: LOGIN_PREFIX.to_owned() + &token,
             ttl_seconds: stored_login
@@ -181,7 +190,7 @@ impl<'a> Attempt<'a> {
                 project.map(|project| account::project_name(&state, project)),
             ),
             controllers: redeem::addresses(&state, v1::JoinRole::Controller),
-            ca: context.issuer.ca_pem().to_owned(),
+            ca: context.ca_for_clients(),
         }))
     }
 }

@@ -61,7 +61,7 @@ fn wildcard(
     // One file often holds both the chain and the key.
     let key = if key.is_empty() { chain } else { key };
     let stored = crate::auth::tls::stored(
-        &context.secret,
+        &context.secret(),
         &edge_name(settings),
         chain,
         key,

@@ -168,6 +168,7 @@ async fn copy_all(
 struct Saving {
     instance: Instance,
     key_id: u64,
+    generation: Option<nube_state::cluster::secret::GenerationId>,
     up: Up,
     down: Down,
 }
@@ -187,15 +188,17 @@ impl Saving {
             ));
         }
         let key_id = rand::random();
+        let secret = context.secret();
         let kind = open_stream::Kind::Memory(MemoryTarget {
             placement_epoch: awake.epoch.0,
-            key: context.secret.memory_key(key_id).to_vec().into(),
+            key: secret.memory_key(key_id).to_vec().into(),
             for_copies: purpose == Purpose::Clones,
         });
         let Attached { up, down } = stream::open(context, &awake, kind, 0).await?;
         let mut saving = Self {
             instance: awake,
             key_id,
+            generation: secret.id(),
             up,
             down,
         };
@@ -224,6 +227,7 @@ impl Saving {
         Ok(Memory {
             file,
             key_id: self.key_id,
+            generation: self.generation,
             shape: Shape::of(state, instance),
             instance_type: instance.instance_type.clone(),
             accelerator: host.facts.accelerator,

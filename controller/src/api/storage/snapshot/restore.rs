@@ -145,7 +145,7 @@ async fn fetch(
     let kind = open_stream::Kind::Files(FilesTarget {
         image: Some(Box::new(for_host)),
         base_format,
-        saved_memory: memory.map(|memory| desired::saved_memory(&context.secret, memory)),
+        saved_memory: memory.map(|memory| desired::saved_memory(&context.secret(), memory)),
     });
     // Keep `down` until the end: the host aborts the fetch when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;

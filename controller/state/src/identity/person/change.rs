@@ -76,6 +76,9 @@ pub struct NewCredentials {
     /// The seed of the one-time codes from now on; `None` turns them off.
     #[n(4)]
     pub seed: Option<u64>,
+    /// The generation of the cluster secret with which new codes were verified.
+    #[n(5)]
+    pub generation: Option<crate::cluster::secret::GenerationId>,
 }
 
 pub(crate) fn change(
@@ -156,6 +159,7 @@ fn replace_credentials(
         seed,
         step: 0,
         spent: 0,
+        generation: new.generation,
     }));
     person.verify(new.revision, new.code)?;
     person.totp = person.totp.filter(|_| new.seed.is_some());

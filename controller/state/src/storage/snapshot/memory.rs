@@ -38,6 +38,9 @@ pub struct Memory {
     /// How long the source was paused.
     #[n(7)]
     pub pause_ms: u32,
+    /// The generation of the cluster secret from which the key is derived.
+    #[n(8)]
+    pub generation: Option<crate::cluster::secret::GenerationId>,
 }
 
 /// What a running guest has seen of its VM, and must find again.

@@ -553,7 +553,11 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 /// These have a `request_id` field, but no outcome is stored under it.
-const NOT_STORED: [&str; 16] = [
+const NOT_STORED: [&str; 19] = [
+    // These refuse every access key.
+    "RotationService/FinishCaRotation",
+    "RotationService/RotateCa",
+    "RotationService/RotateSecret",
     "AccessKeyService/EndSession",
     "ChildService/ApplyClass",
     // It stores one only for a child with instances.

@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 use tonic_types::StatusExt;
 
-const PASSWORD: &str = "seven green herons wade";
+pub const PASSWORD: &str = "seven green herons wade";
 const NEW_PASSWORD: &str = "eight grey cranes fly";
 const SMTP_USER: &str = "postmaster-of-the-test";
 const SMTP_PASSWORD: &str = "nine brown owls sleep";
@@ -107,7 +107,26 @@ impl Site {
         self.accept(&link, PASSWORD, "").await
     }
 
-    async fn log_in(&self, email: &str, password: &str, code: &str) -> Result<Api> {
+    /// Turns a person's one-time codes on, and returns the recovery codes.
+    pub async fn enroll(&self, login: &Api) -> Result<Vec<String>> {
+        let request = login.request(v1::GetLoginSettingsRequest {})?;
+        let off = self
+            .logins()
+            .get_login_settings(request)
+            .await?
+            .into_inner();
+        let request = login.request(v1::ChangeLoginSettingsRequest {
+            request_id: request_id(),
+            password: PASSWORD.into(),
+            code: shell(&format!("oathtool --totp -b {}", off.totp_secret))?,
+            totp: Some(true),
+            ..Default::default()
+        })?;
+        let on = self.logins().change_login_settings(request).await?;
+        Ok(on.into_inner().recovery_codes)
+    }
+
+    pub async fn log_in(&self, email: &str, password: &str, code: &str) -> Result<Api> {
         let asked = v1::LogInRequest {
             email: email.into(),
             password: password.into(),

@@ -65,6 +65,16 @@ pub fn back_up_cluster(world: &mut World) -> Result<Played> {
         .map(|_| Some(()))
 }
 
+/// Replaces the CA and the cluster secret, which no guest or client may notice.
+pub fn rotate_keys(world: &mut World) -> Result<Played> {
+    world.admin("cluster rotate-ca")?;
+    let generation: u64 = rand::Rng::random(&mut world.random);
+    let file = world.file(&format!("secret-{generation:x}"));
+    world.admin(&format!("cluster rotate-secret {file}"))?;
+    world.admin("cluster rotate-ca --finish")?;
+    check::everything(world).map(Some)
+}
+
 /// Kills an agent or the leader, sometimes during a launch, and starts it again.
 pub fn kill(world: &mut World) -> Result<Played> {
     let member = match world.any(HOSTS).filter(|_| world.chance(60)) {
