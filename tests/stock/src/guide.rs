@@ -17,12 +17,14 @@ const IMAGES: [&str; 3] = ["micro", "micro-container", "cache"];
 
 /// The `sh` blocks under a heading of the guide.
 pub fn commands(heading: &str) -> Result<String> {
-    let text = fs::read_to_string(nube_harness::workspace().join(GUIDE)).context(GUIDE)?;
+    commands_of(GUIDE, heading)
+}
+
+/// The same for another page of the manual.
+pub fn commands_of(page: &'static str, heading: &str) -> Result<String> {
+    let text = fs::read_to_string(nube_harness::workspace().join(page)).context(page)?;
     let commands = extract(&text, heading);
-    ensure!(
-        !commands.is_empty(),
-        "{GUIDE}: no commands in \"{heading}\""
-    );
+    ensure!(!commands.is_empty(), "{page}: no commands in \"{heading}\"");
     Ok(commands)
 }
 
@@ -43,7 +45,7 @@ fn extract(text: &str, heading: &str) -> String {
 }
 
 /// Runs commands in one shell, and prints each with its start time and its output.
-fn transcript(host: &Host, commands: &str) -> Result<()> {
+pub fn transcript(host: &Host, commands: &str) -> Result<()> {
     let script = format!("exec 2>&1; PS4='+ [$SECONDS s] '; set -x\n{commands}");
     println!("{}", host.try_run_for(&script, SECTION_LIMIT)?.success()?);
     Ok(())

@@ -39,7 +39,8 @@ const SPARE_DEVICE: [&str; 10] = [
     "-device",
     "nvme,bus=card,drive=spare,serial=spare",
 ];
-const SPARE_DISK_BYTES: u64 = 16 << 20;
+/// The file is sparse, and can hold all of `/var/lib/nube`.
+const SPARE_DISK_BYTES: u64 = 32 << 30;
 
 /// One end of an Ethernet link between two hosts, carried by UDP on loopback.
 #[derive(Debug, Clone, Copy)]

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use nube_stock_tests::checks::{
-    catalog, containers, data_disk, device, firewall, guests, init, join, moves, neighbor, power,
-    sleep, upkeep, uplink,
+    catalog, containers, data_disk, device, firewall, guests, hardening, init, join, moves,
+    neighbor, power, proof, sleep, upkeep, uplink,
 };
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
 
@@ -162,6 +162,48 @@ fn debian_12_moves_a_vm_live_under_kvm() -> Result<()> {
 #[ignore = "suite stock"]
 fn debian_13_moves_a_vm_live_under_kvm() -> Result<()> {
     live_move(Release::Debian13, ONLINE)
+}
+
+#[test]
+#[ignore = "suite stock"]
+fn the_proof_passes_under_kvm_and_names_three_faults() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut test.host("h1", Release::Debian12, Hardware::default())?;
+    test.require("copy the images", host, guide::seed_images)?;
+    test.require("install", host, guide::install_package)?;
+    test.require("an outside", host, outside::start)?;
+    test.require("two nodes with KVM", host, |host| {
+        moves::diagnosed(host, moves::start_two_nodes)
+    })?;
+    test.check("the proof passes", host, proof::passes);
+    test.check("three faults", host, proof::names_three_faults);
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock"]
+fn debian_12_runs_on_luks_and_beside_apparmor() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let hardware = Hardware {
+        has_spare_device: true,
+        ..ONLINE
+    };
+    let host = &mut test.host("h1", Release::Debian12, hardware)?;
+    test.require("encrypt the disk", host, hardening::encrypt_disk)?;
+    test.require("copy the images", host, guide::seed_images)?;
+    test.require("guide: the first host", host, guide::first_host)?;
+    test.require("guide: the first instances", host, guide::first_instances)?;
+    test.check(
+        "AppArmor",
+        host,
+        hardening::tpm_works_with_the_manuals_rules,
+    );
+    test.check_boot(
+        "reboot",
+        host,
+        hardening::data_is_encrypted_and_returns_after_a_reboot,
+    );
+    test.finish()
 }
 
 fn live_move(release: Release, hardware: Hardware) -> Result<()> {

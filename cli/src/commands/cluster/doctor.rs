@@ -9,6 +9,7 @@ mod host;
 mod image;
 mod launch;
 mod machine;
+mod prove;
 mod report;
 
 /// Renders the table of checks, followed by the suggested fixes, worst first.
@@ -95,15 +96,17 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     let rechecks_node = checks_host && local.is_none();
     match crate::client::open(&app.global) {
         Ok(client) => {
-            let image_checks = match &args.image {
-                Some(name) => image::check(app, &client, name).await,
-                None => Vec::new(),
+            let image_checks = match (&args.image, &args.prove) {
+                (Some(name), _) => image::check(app, &client, name).await,
+                (None, Some(images)) => prove::check(app, &client, images, &args.probe).await,
+                (None, None) => Vec::new(),
             };
             checks.extend(check_cluster(&client, args, rechecks_node).await);
             checks.extend(image_checks);
         }
         // A joined host has no operator certificate and needs none.
-        Err(_) if is_host && !args.launch && !locations.config.exists() => {}
+        Err(_) if is_host && !args.launch && args.prove.is_none() && !locations.config.exists() => {
+        }
         Err(error) => checks.push(no_client(&error.render())),
     }
     if checks_host {

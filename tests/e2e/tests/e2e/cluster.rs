@@ -5,4 +5,5 @@ pub mod killed;
 pub mod lost_host;
 pub mod maintenance;
 pub mod problems;
+pub mod proof;
 pub mod restore;

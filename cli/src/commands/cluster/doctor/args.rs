@@ -9,14 +9,16 @@ use clap::Args;
 /// Checks the client's certificates, each controller (reachability, version, clock, log, state
 /// hash), the quorum's failure tolerance, the nodes and the problems their agents report, and stuck
 /// or failed instances. If this host runs part of the cluster, it is checked too. Changes nothing
-/// without --launch. Exits with 1 if any check fails, otherwise 0.
+/// without --launch or --prove. Exits with 1 if any check fails, otherwise 0.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("guests").args(["launch", "prove"]))]
 #[command(after_help = "Examples:
   cloudctl doctor
   cloudctl doctor --host
   cloudctl doctor --report report.txt
   cloudctl doctor --launch --probe mirror.example.org:443
   cloudctl doctor --launch --image debian-12
+  cloudctl doctor --prove debian-13 ubuntu-24.04
   cloudctl doctor -o json | jq '.checks[] | select(.verdict != \"ok\")'")]
 pub struct Doctor {
     /// Check this host even if --dir contains no part of a cluster, for example before the host
@@ -39,9 +41,16 @@ pub struct Doctor {
     )]
     pub image: Option<String>,
 
+    /// Prove every host with `micro`, `micro-container` and these images, which are pulled from the
+    /// catalog unless this project has them. Each guest boots, logs in, reaches the internet and the
+    /// other hosts, sleeps, moves, and is backed up and restored. The guests' speed is compared with the
+    /// hosts'. It works in a project of its own, which it deletes.
+    #[arg(long, value_name = "IMAGE", num_args = 0.., conflicts_with = "image")]
+    pub prove: Option<Vec<String>>,
+
     /// A TCP server outside the cluster that those guests resolve and connect to.
     #[arg(long, value_name = "HOST:PORT", default_value = "example.com:80")]
-    #[arg(requires = "launch", value_parser = parse_probe)]
+    #[arg(requires = "guests", value_parser = parse_probe)]
     pub probe: (String, u16),
     /// Also write a file for a bug report: versions, hardware, checks, problems, operations and this
     /// host's recent logs. It has no secrets, user-data, console output or e-mail addresses.

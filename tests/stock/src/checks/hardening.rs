@@ -1,0 +1,84 @@
+//! Nube on an encrypted disk, and beside an AppArmor profile for `swtpm` such as Ubuntu has.
+
+use anyhow::{Result, ensure};
+
+use crate::cluster::{self, CONTAINER};
+use crate::guide;
+use crate::host::Host;
+
+const DISK: &str = "/dev/nvme0n1";
+const MARKER: &str = "a-tenants-confidential-text";
+/// It stands in for Ubuntu's, which likewise allows only libvirt's directories and sockets.
+const PROFILE: &str = "include <tunables/global>
+profile swtpm /usr/bin/swtpm {
+  include <abstractions/base>
+  include <abstractions/openssl>
+  include <local/usr.bin.swtpm>
+  /usr/bin/swtpm rm,
+  owner /var/lib/libvirt/swtpm/** rwk,
+  unix (send, receive) type=stream peer=(label=libvirt-*),
+}";
+
+pub fn encrypt_disk(host: &mut Host) -> Result<()> {
+    let commands = guide::commands_of("docs/operations/rotation.md", "Encrypt a host's disk")?;
+    let setup =
+        format!("apt-get update -q; DISK={DISK} KEY=/root/nube.key; head -c 64 /dev/urandom >$KEY");
+    guide::transcript(host, &format!("{setup}\n{commands}"))
+}
+
+pub fn data_is_encrypted_and_returns_after_a_reboot(host: &mut Host) -> Result<()> {
+    cluster::ssh(
+        host,
+        CONTAINER,
+        &format!("echo {MARKER} >/srv/marker; sync"),
+    )?;
+    host.reboot()?;
+    cluster::wait_for_login(host, CONTAINER)?;
+    ensure!(cluster::ssh(host, CONTAINER, "cat /srv/marker")? == MARKER);
+    let source = host.run("findmnt -no SOURCE -T /var/lib/nube/agent")?;
+    ensure!(
+        source == "/dev/mapper/nube",
+        "the agent's files are on {source}"
+    );
+    // The header is the control: it shows that the search reads what the host has written.
+    let has = |text: &str| {
+        let mut search = std::process::Command::new("sh");
+        let script = r#"tar -cSf - "$1" 2>/dev/null | grep -qaF "$2""#;
+        search
+            .args(["-c", script, "search"])
+            .arg(host.scratch("spare.raw"))
+            .arg(text);
+        anyhow::Ok(search.status()?.success())
+    };
+    ensure!(
+        has("aes-xts-plain64")? && !has(MARKER)?,
+        "the disk is not encrypted"
+    );
+    Ok(())
+}
+
+pub fn tpm_works_with_the_manuals_rules(host: &Host) -> Result<()> {
+    host.run(&format!(
+        "apt-get install -y -q apparmor
+         touch /etc/apparmor.d/local/usr.bin.swtpm
+         echo '{PROFILE}' >/etc/apparmor.d/usr.bin.swtpm
+         apparmor_parser --replace /etc/apparmor.d/usr.bin.swtpm"
+    ))?;
+    let launch =
+        |name| format!("cloudctl launch micro --name {name} --cold --tpm on --wait-timeout 300");
+    let read_tpm = |name| {
+        format!(
+            "{} && cloudctl ssh {name} -- cat /sys/class/tpm/tpm0/pcr-sha256/0",
+            launch(name)
+        )
+    };
+    println!("{}", host.try_run(&read_tpm("refused"))?.failure()?);
+    host.run("cloudctl delete refused --yes --wait")?;
+    host.run(&guide::commands_of(
+        "docs/reference/platforms.md",
+        "Ubuntu",
+    )?)?;
+    host.run(&read_tpm("allowed"))?;
+    host.run("grep swtpm /proc/$(pgrep -n -x swtpm)/attr/current")
+        .map(drop)
+}
