@@ -82,7 +82,7 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     let listeners = listen(&config).await?;
     let (tls, keyring) = own_files(&config)?;
     let context = start(config, &tls, keyring).await?;
-    // A CA that has leaked must not be accepted for a moment after each start.
+    // A CA that has leaked must not be accepted briefly after each start.
     renew::follow_ca(&context, ca::last(&context.views.now()), 0.0)?;
     // From here on, a panic must not leave a partly working controller.
     abort_on_panic();

@@ -391,11 +391,7 @@ impl Driver for LocalDriver {
     }
 
     async fn speed(&self) -> Result<nube_proto::v1::NodeSpeed, DriverError> {
-        let data_dir = self.host.config.instances_dir.with_file_name("");
-        let measuring = crate::host::blocking(move || crate::host::speed::measure(&data_dir));
-        measuring
-            .await
-            .map_err(crate::error::fault("measure the host"))
+        self.measure_host().await
     }
 
     async fn links(&self, request: LinksTarget) -> Result<LinkReport, DriverError> {

@@ -37,7 +37,7 @@ enum Standing {
     LeakedAndOnlyForHosts,
 }
 
-/// The CAs at one moment.
+/// The CAs at one time.
 pub struct Authority {
     pub current: Issuer,
     previous: Option<Issuer>,

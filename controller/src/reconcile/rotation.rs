@@ -30,7 +30,7 @@ pub async fn run(context: SharedContext) {
             .find(|generation| generation.awaits_ssh_keys)
         {
             commands.extend(revocations(&context, &state, leak).await);
-            commands.push(Command::ChangeSecret(secret::Change::ConfirmSshKeys(
+            commands.push(Command::ChangeSecret(secret::ChangeSecret::ConfirmSshKeys(
                 leak.number,
             )));
         }
@@ -43,20 +43,20 @@ pub async fn run(context: SharedContext) {
     }
 }
 
-async fn next_ca_step(context: &Context, state: &State) -> Option<ca::Change> {
+async fn next_ca_step(context: &Context, state: &State) -> Option<ca::ChangeCa> {
     let rotation = ca::unfinished(state)?;
     if rotation.stage == Stage::Controllers {
         let answers = keys::check(context, &keys::member_ids(state), rotation.new_ca).await;
         let are_ready = answers
             .iter()
             .all(|(_, answer)| answer.is_some_and(|answer| answer.is_in_use));
-        return are_ready.then_some(ca::Change::ConfirmControllers(rotation.new_ca));
+        return are_ready.then_some(ca::ChangeCa::ConfirmControllers(rotation.new_ca));
     }
     let is_due = rotation.is_after_leak
         || state.time >= rotation.deadline()
             && nube_state::cluster::clock::unconfirmed_since(state).is_none();
     let is_ready = || !ca::awaits_new_secret(state) && ca::dependent_hosts(state).next().is_none();
-    (is_due && is_ready()).then_some(ca::Change::Finish { force: false })
+    (is_due && is_ready()).then_some(ca::ChangeCa::Finish { force: false })
 }
 
 /// Finds the generated SSH keys as a thief would: from the request IDs in the audit log.

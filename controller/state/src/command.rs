@@ -7,7 +7,7 @@ mod parameters;
 
 pub use envelope::{Envelope, Request};
 pub(crate) use list::When;
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Decoder, Encode, decode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
@@ -21,12 +21,10 @@ use nube_types::{
 };
 
 pub use self::parameters::*;
-use crate::billing::archive::ArchiveRows;
 use crate::billing::budget::Budget;
 use crate::billing::closing::IssueInvoices;
 use crate::billing::{account, archive, budget, closing, invoice, price, traffic};
 use crate::cluster::event::Note;
-use crate::cluster::hash_check::CheckStateHash;
 use crate::cluster::join_token::{CreateJoinToken, RedeemJoinToken};
 use crate::cluster::member::{RegisterMembers, RemoveMember};
 use crate::cluster::node::overcommit::{self, Overcommit};
@@ -36,11 +34,10 @@ use crate::cluster::operator::RevokeOperatorCertificates;
 use crate::cluster::trust::{Ceiling, RemoveNode};
 use crate::cluster::version::RaiseClusterVersion;
 use crate::cluster::{
-    adoption, backup_schedule, clock, hash_check, join_token, maintenance, member, node, operation,
-    operator, problem, roll, trust, version,
+    adoption, backup_schedule, ca, clock, hash_check, join_token, maintenance, member, node,
+    operation, operator, problem, roll, secret, trust, version,
 };
 use crate::compute::eviction::{FenceNode, ReplaceInstance};
-use crate::compute::exec::NoteExec;
 use crate::compute::instance::resize::ResizeInstance;
 use crate::compute::{
     eviction, exec, instance, instance_type, lab, launch_template, room, scaling_group, timetable,
@@ -63,7 +60,6 @@ use crate::storage::backup::job::Files;
 use crate::storage::backup::{self, Origin};
 use crate::storage::image::{Blob, DeleteImageVersions, OfferImage};
 use crate::storage::snapshot::CreateSnapshot;
-use crate::storage::upload::NoteUpload;
 use crate::storage::{damage, displaced, image, loss, restore, snapshot, stray, upload, volume};
 use crate::{InstanceType, NodeFacts, Outcome, Quota, Refusal, State, label, state, tick};
 use list::commands;
@@ -120,7 +116,7 @@ commands! {
     23 since 0 RegisterMembers(c: RegisterMembers) => member::register;
     24 since 0 RemoveMember(c: RemoveMember) => member::remove, After member::note_remove;
     /// Replicas compare their state at an index; one that differs exits.
-    25 since 0 CheckStateHash(c: CheckStateHash) => hash_check::check;
+    25 since 0 CheckStateHash(c: hash_check::CheckStateHash) => hash_check::check;
     /// No replaceable instance runs on this host any more.
     26 since 0 FenceNode(c: FenceNode) => eviction::fence;
     /// An instance of a fenced host starts on another one, with a new disk.
@@ -177,7 +173,7 @@ commands! {
     48 since 0 ReportTargetHealth(c: ReportTargetHealth) => load_balancer::report;
     49 since 0 RemoveNode(c: RemoveNode) => trust::remove, After trust::note_remove;
     /// An upload of a project has started or finished.
-    50 since 0 NoteUpload(c: NoteUpload) => upload::record, Before upload::note_upload;
+    50 since 0 NoteUpload(c: upload::NoteUpload) => upload::record, Before upload::note_upload;
     51 since 0 CreateSnapshot(c: CreateSnapshot) => snapshot::create, After snapshot::note_create;
     52 since 0 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId } => snapshot::restore, After snapshot::note_restore;
     53 since 0 DeleteSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
@@ -189,7 +185,7 @@ commands! {
     55 since 0 ResizeInstance(c: ResizeInstance)
         => instance::resize::resize, Before instance::resize::note;
     /// Audits a command that is about to run in a guest.
-    56 since 0 NoteExec(c: NoteExec) => exec::check, Before exec::note;
+    56 since 0 NoteExec(c: exec::NoteExec) => exec::check, Before exec::note;
     /// Existing instances stay where they are.
     57 since 0 SetProjectIsolation(c: SetProjectIsolation)
         => project::set_isolation, After project::command::note_isolation;
@@ -232,7 +228,7 @@ commands! {
         => invoice::credit::credit, After invoice::credit::note;
     78 since 1 SetInvoicePaid { 0 number: InvoiceNumber, 1 is_paid: bool }
         => invoice::set_paid, After invoice::note_paid;
-    79 since 1 ArchiveRows(c: ArchiveRows) => archive::apply;
+    79 since 1 ArchiveRows(c: archive::ArchiveRows) => archive::apply;
     80 since 1 CreateWebhook(c: CreateWebhook) => webhook::create, After webhook::note_create;
     81 since 1 DeleteWebhook { 0 key: WebhookKey } => webhook::delete, Before webhook::note_delete;
     82 since 1 TestWebhook { 0 key: WebhookKey, 1 project: ProjectId }
@@ -497,7 +493,6 @@ commands! {
     219 since 4 CreateLabSnapshot(c: Box<snapshot::lab::CreateLabSnapshot>) => snapshot::lab::create, After snapshot::lab::note_create;
     220 since 4 ResumeSnapshots(c: snapshot::resume::ResumeSnapshots) => snapshot::resume::resume, After snapshot::resume::note;
     221 since 4 DeleteLabSnapshot { 0 project: ProjectId, 1 id: nube_types::LabId } => snapshot::lab::delete, Before snapshot::lab::note_delete;
-    222 since 4 ChangeCa { 0 c: crate::cluster::ca::Change } => crate::cluster::ca::change, After crate::cluster::ca::note;
-    223 since 4 ChangeSecret { 0 c: crate::cluster::secret::Change }
-        => crate::cluster::secret::change, After crate::cluster::secret::note;
+    222 since 4 ChangeCa { 0 c: ca::ChangeCa } => ca::change, After ca::note;
+    223 since 4 ChangeSecret { 0 c: secret::ChangeSecret } => secret::change, After secret::note;
 }

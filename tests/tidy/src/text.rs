@@ -62,6 +62,14 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "as above, in a guest",
     ),
     (
+        "cli/src/commands/cluster/doctor/prove/project.rs",
+        "as above",
+    ),
+    (
+        "tests/stock/src/checks/hardening.rs",
+        "a constant pipeline; the test's values are its arguments",
+    ),
+    (
         "proto/shared/os/tests/firewall.rs",
         "the advice is printed for a shell, so the test gives it to one",
     ),

@@ -6,14 +6,15 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_proto::v1::MetricsSample;
+use nube_proto::v1::{MetricsSample, NodeSpeed};
 use nube_types::InstanceId;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{LocalDriver, Slot};
-use crate::driver::Counters;
+use crate::driver::{Counters, DriverError};
+use crate::error::fault;
 use crate::guest::GuestSpec;
-use crate::host::{blocking, lock};
+use crate::host::{blocking, lock, speed};
 use crate::network::tenant::tap_name;
 use crate::sandbox::usage::UsageFile;
 
@@ -36,6 +37,12 @@ fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
 }
 
 impl LocalDriver {
+    pub(super) async fn measure_host(&self) -> Result<NodeSpeed, DriverError> {
+        let data_dir = self.host.config.instances_dir.with_file_name("");
+        let measured = blocking(move || speed::measure(&data_dir)).await;
+        measured.map_err(fault("measure the host"))
+    }
+
     pub(super) async fn measure(&self) -> BTreeMap<InstanceId, Counters> {
         let present = self.host.guests.watch().borrow().clone();
         let networks: BTreeSet<_> = present

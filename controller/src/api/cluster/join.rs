@@ -91,7 +91,7 @@ fn confirmation(state: &State, caller: &Identity) -> Option<Command> {
         .parse()
         .ok()
         .filter(|_| caller.role == Role::Agent)?;
-    let confirm = ca::Change::ConfirmHost {
+    let confirm = ca::ChangeCa::ConfirmHost {
         node,
         installation: caller.installation,
         ca: rotation.new_ca,

@@ -269,7 +269,7 @@ impl RotationService for Service {
             if !is_after_leak && ca::unfinished(&state).is_some() {
                 return Err(status::from_refusal(&ca::already_begun()));
             }
-            Ok(Command::ChangeCa(ca::Change::Begin {
+            Ok(Command::ChangeCa(ca::ChangeCa::Begin {
                 new_ca,
                 is_after_leak,
                 members: members.clone(),
@@ -293,7 +293,7 @@ impl RotationService for Service {
                 let text = "your own certificate is from the old CA; run `cloudctl cluster renew-certificate` first";
                 return Err(refuse(text.to_owned()));
             }
-            Ok(Command::ChangeCa(ca::Change::Finish {
+            Ok(Command::ChangeCa(ca::ChangeCa::Finish {
                 force: change.force,
             }))
         };
@@ -343,7 +343,7 @@ impl RotationService for Service {
             };
             keys::stage(&self.context, &members, &staged).await?;
         }
-        let rotate = Command::ChangeSecret(secret::Change::Rotate {
+        let rotate = Command::ChangeSecret(secret::ChangeSecret::Rotate {
             id: new.id,
             is_after_leak: new.is_after_leak,
             previous,

@@ -62,7 +62,7 @@ impl Rotation {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Change {
+pub enum ChangeCa {
     #[n(0)]
     Begin {
         #[n(0)]
@@ -171,9 +171,9 @@ pub(super) fn check_members(state: &State, members: &[u64]) -> Result<(), Refusa
     }
 }
 
-pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refusal> {
+pub(crate) fn change(state: &mut State, change: ChangeCa) -> Result<Outcome, Refusal> {
     let changed = match change {
-        Change::Begin {
+        ChangeCa::Begin {
             new_ca,
             is_after_leak,
             members,
@@ -181,13 +181,13 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
             check_members(state, &members)?;
             begin(state, new_ca, is_after_leak)?
         }
-        Change::ConfirmControllers(ca) => unfinished(state)
+        ChangeCa::ConfirmControllers(ca) => unfinished(state)
             .filter(|rotation| rotation.new_ca == ca)
             .map(|rotation| Rotation {
                 stage: Stage::Hosts,
                 ..rotation
             }),
-        Change::ConfirmHost {
+        ChangeCa::ConfirmHost {
             node,
             installation,
             ca,
@@ -197,7 +197,7 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
             }
             None
         }
-        Change::Finish { force } => finish(state, force)?,
+        ChangeCa::Finish { force } => finish(state, force)?,
     };
     if let Some(cluster) = &mut state.cluster {
         cluster.ca = changed.or(cluster.ca);
@@ -253,15 +253,15 @@ fn finish(state: &State, force: bool) -> Result<Option<Rotation>, Refusal> {
     }))
 }
 
-pub(crate) fn note(_: &State, change: Change) -> Option<Note> {
+pub(crate) fn note(_: &State, change: ChangeCa) -> Option<Note> {
     let note = |action| Note::new(action, Kind::Member, "", "");
     match change {
-        Change::Begin { is_after_leak, .. } => {
+        ChangeCa::Begin { is_after_leak, .. } => {
             Some(note("ca.rotate").detail(if is_after_leak { "after a leak" } else { "" }))
         }
-        Change::Finish { force } => {
+        ChangeCa::Finish { force } => {
             Some(note("ca.retire").detail(if force { "forced" } else { "" }))
         }
-        Change::ConfirmControllers(_) | Change::ConfirmHost { .. } => None,
+        ChangeCa::ConfirmControllers(_) | ChangeCa::ConfirmHost { .. } => None,
     }
 }

@@ -43,7 +43,7 @@ impl Record for Generation {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Change {
+pub enum ChangeSecret {
     #[n(0)]
     Rotate {
         #[n(0)]
@@ -72,10 +72,10 @@ pub fn last_leak(state: &State) -> Option<&Generation> {
     newest_first.find(|generation| generation.is_after_leak)
 }
 
-pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refusal> {
+pub(crate) fn change(state: &mut State, change: ChangeSecret) -> Result<Outcome, Refusal> {
     match change {
-        Change::Rotate { id, .. } if current(state) == Some(id) => {}
-        Change::Rotate {
+        ChangeSecret::Rotate { id, .. } if current(state) == Some(id) => {}
+        ChangeSecret::Rotate {
             id,
             is_after_leak,
             previous,
@@ -85,7 +85,7 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
             check_rotation(state, id, previous)?;
             begin_generation(state, id, is_after_leak);
         }
-        Change::ConfirmSshKeys(number) => {
+        ChangeSecret::ConfirmSshKeys(number) => {
             let confirm = |generation: &mut Generation| generation.awaits_ssh_keys = false;
             state.secret_generations.update(&number, confirm);
         }
@@ -155,8 +155,8 @@ fn revoke_credentials(state: &mut State) {
     }
 }
 
-pub(crate) fn note(_: &State, change: Change) -> Option<Note> {
-    let Change::Rotate { is_after_leak, .. } = change else {
+pub(crate) fn note(_: &State, change: ChangeSecret) -> Option<Note> {
+    let ChangeSecret::Rotate { is_after_leak, .. } = change else {
         return None;
     };
     let detail = if is_after_leak { "after a leak" } else { "" };

@@ -18,12 +18,34 @@ macro_rules! commands {
         $({ $($index:literal $field:ident: $field_type:ty),+ })?
         => $effect:path $(, $when:ident $audit:path)?;
     )*) => {
-        #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+        #[derive(Debug, Clone, PartialEq, Eq, Encode)]
         pub enum Command {$(
             $(#[$doc])*
             #[n($number)]
             $name($(#[n(0)] $type)? $($(#[n($index)] $field_type),+)?),
         )*}
+
+        /// Reads what the derived `Encode` writes. A derived `Decode` is one function, whose frame
+        /// takes half of a thread's stack in an unoptimized build, so each command has its own.
+        impl<'bytes, C> Decode<'bytes, C> for Command {
+            fn decode(decoder: &mut Decoder<'bytes>, _: &mut C) -> Result<Self, decode::Error> {
+                let start = decoder.position();
+                if decoder.array()? != Some(2) {
+                    return Err(decode::Error::message("expected enum (2-element array)").at(start));
+                }
+                let start = decoder.position();
+                let read: fn(&mut Decoder<'_>) -> Result<Self, decode::Error> = match decoder.i64()? {
+                    $($number => |decoder| {
+                        #[derive(Decode)]
+                        struct Fields($(#[n(0)] $type)? $($(#[n($index)] $field_type),+)?);
+                        let Fields($($command)? $($($field),+)?) = decoder.decode()?;
+                        Ok(Self::$name($($command)? $($($field),+)?))
+                    },)*
+                    number => return Err(decode::Error::unknown_variant(number).at(start)),
+                };
+                read(decoder)
+            }
+        }
 
         /// The highest number of a [`Command`]. Numbers have no gaps.
         pub const COMMAND_MAX: u64 = [$($number),*].len() as u64 - 1;

@@ -1181,6 +1181,20 @@ fn assert_requires_newer(error: &CodecError) {
 }
 
 #[test]
+fn every_command_is_decoded_in_a_quarter_of_a_threads_stack() {
+    let encode = |(_, command)| codec::encode_envelope(&envelope(command));
+    let entries = Vec::from_iter(commands().into_iter().map(encode));
+    let decode_all = move || {
+        entries
+            .iter()
+            .all(|bytes| codec::decode_envelope(bytes).is_ok())
+    };
+    let thread = std::thread::Builder::new().stack_size(512 << 10);
+    let decoding = thread.spawn(decode_all).expect("a thread");
+    assert!(decoding.join().expect("no panic"));
+}
+
+#[test]
 fn a_command_of_a_newer_version_stops_the_reader_by_its_number() {
     let number = |(_, command): (_, Command)| {
         let mut bytes = Vec::new();

@@ -319,7 +319,9 @@ fn is_internal(command: &Command) -> bool {
             | Command::SurveyLinks(_)
             | Command::ReportSleep(_)
             | Command::ChangeRoom(_)
-            | Command::ChangeCa(ca::Change::ConfirmControllers(_) | ca::Change::ConfirmHost { .. })
+            | Command::ChangeCa(
+                ca::ChangeCa::ConfirmControllers(_) | ca::ChangeCa::ConfirmHost { .. }
+            )
     ) || storage::is_internal(command)
 }
 

@@ -16,7 +16,7 @@ fn fingerprint(number: u8) -> Fingerprint {
 }
 
 fn begin(number: u8, is_after_leak: bool) -> Command {
-    Command::ChangeCa(ca::Change::Begin {
+    Command::ChangeCa(ca::ChangeCa::Begin {
         new_ca: fingerprint(number),
         is_after_leak,
         members: MEMBERS.to_vec(),
@@ -24,11 +24,11 @@ fn begin(number: u8, is_after_leak: bool) -> Command {
 }
 
 fn confirm_controllers(number: u8) -> Command {
-    Command::ChangeCa(ca::Change::ConfirmControllers(fingerprint(number)))
+    Command::ChangeCa(ca::ChangeCa::ConfirmControllers(fingerprint(number)))
 }
 
 fn confirm_host(node: NodeId, number: u8) -> Command {
-    Command::ChangeCa(ca::Change::ConfirmHost {
+    Command::ChangeCa(ca::ChangeCa::ConfirmHost {
         node,
         installation: 0,
         ca: fingerprint(number),
@@ -36,11 +36,11 @@ fn confirm_host(node: NodeId, number: u8) -> Command {
 }
 
 fn finish(force: bool) -> Command {
-    Command::ChangeCa(ca::Change::Finish { force })
+    Command::ChangeCa(ca::ChangeCa::Finish { force })
 }
 
 fn rotate_secret(id: u64, previous: Option<u64>, is_after_leak: bool) -> Command {
-    Command::ChangeSecret(secret::Change::Rotate {
+    Command::ChangeSecret(secret::ChangeSecret::Rotate {
         id: GenerationId(id),
         is_after_leak,
         previous: previous.map(GenerationId),
@@ -70,6 +70,20 @@ fn cloud() -> Cloud {
 
 fn stage(cloud: &Cloud) -> Option<Stage> {
     ca::last(cloud.state()).map(|rotation| rotation.stage)
+}
+
+#[test]
+fn the_commands_of_rotations_are_recorded() {
+    let commands = [
+        fixture::raise_version(4),
+        fixture::members(&MEMBERS),
+        begin(1, false),
+        confirm_controllers(1),
+        confirm_host(NodeId(1), 1),
+        finish(true),
+        rotate_secret(1, None, false),
+    ];
+    fixture::recorded::record("version_4_with_rotation", &commands);
 }
 
 #[test]
@@ -133,7 +147,7 @@ fn after_a_leak_the_secret_comes_between_the_controllers_and_the_hosts() {
 #[test]
 fn a_secret_is_used_only_if_its_file_and_all_controllers_have_every_generation() {
     let cloud = &mut cloud();
-    let without_third = Command::ChangeSecret(secret::Change::Rotate {
+    let without_third = Command::ChangeSecret(secret::ChangeSecret::Rotate {
         id: GenerationId(1),
         is_after_leak: false,
         previous: None,

@@ -69,24 +69,24 @@ fn rotate(random: &mut StdRng, state: &State, node: NodeId) -> Command {
     let members = member::present(state).map(|member| member.id).collect();
     let change = match ca::unfinished(state) {
         _ if random.random_bool(0.3) => {
-            return Command::ChangeSecret(secret::Change::Rotate {
+            return Command::ChangeSecret(secret::ChangeSecret::Rotate {
                 id: secret::GenerationId(random.random()),
                 is_after_leak: false,
                 previous: secret::current(state),
                 members,
             });
         }
-        None => ca::Change::Begin {
+        None => ca::ChangeCa::Begin {
             new_ca: random.random::<[u8; 32]>().into(),
             is_after_leak: false,
             members,
         },
-        Some(rotation) if random.random_bool(0.3) => ca::Change::ConfirmHost {
+        Some(rotation) if random.random_bool(0.3) => ca::ChangeCa::ConfirmHost {
             node,
             installation: 0,
             ca: rotation.new_ca,
         },
-        Some(_) => ca::Change::Finish { force: true },
+        Some(_) => ca::ChangeCa::Finish { force: true },
     };
     Command::ChangeCa(change)
 }

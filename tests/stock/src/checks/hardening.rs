@@ -21,8 +21,9 @@ profile swtpm /usr/bin/swtpm {
 
 pub fn encrypt_disk(host: &mut Host) -> Result<()> {
     let commands = guide::commands_of("docs/operations/rotation.md", "Encrypt a host's disk")?;
-    let setup =
-        format!("apt-get update -q; DISK={DISK} KEY=/root/nube.key; head -c 64 /dev/urandom >$KEY");
+    let setup = format!(
+        "apt-get update -q; DISK={DISK} KEY=/etc/nube-disk.key; head -c 64 /dev/urandom >$KEY"
+    );
     guide::transcript(host, &format!("{setup}\n{commands}"))
 }
 

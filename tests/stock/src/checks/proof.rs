@@ -52,7 +52,7 @@ pub fn names_three_faults(host: &Host) -> Result<()> {
     host.run(&format!(
         "{} iptables -P FORWARD DROP
          {} nft 'add table inet cut; add chain inet cut in {{ type filter hook input priority -10; }}; add rule inet cut in udp dport 61789 drop'
-         for number in 1 2 3; do systemd-run --unit busy-$number sh -c 'while :; do :; done'; done",
+         for number in 1 2 3; do systemd-run --unit busy-$number sha256sum /dev/zero; done",
         namespace(0),
         namespace(1)
     ))?;
