@@ -37,9 +37,10 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
         }
         Credentials::AccessKey(token) => nube_client::Credentials::AccessKey(token.0),
     };
+    let cluster = nube_tls::ca::first_subject(&ca_pem).unwrap_or_default();
     Client::open(Options {
         endpoints: &profile.endpoints,
-        discovery: (profile.discover != Some(false)).then(|| dir.join("controllers")),
+        discovery: (profile.discover != Some(false)).then(|| (dir.join("controllers"), cluster)),
         ca_pem,
         credentials,
         project: named(&global.project).or(named(&profile.project)),

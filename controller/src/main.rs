@@ -61,6 +61,9 @@ enum Command {
         /// The cluster's secret, which finds its backups in a target.
         #[arg(long)]
         cluster_secret: Option<PathBuf>,
+        /// Fail if a controller below this directory knows that the secret has leaked.
+        #[arg(long, value_name = "DIR", requires = "cluster_secret")]
+        replaces: Option<PathBuf>,
         #[command(flatten)]
         target: restore::source::TargetArgs,
     },
@@ -103,8 +106,14 @@ fn execute(args: Args) -> anyhow::Result<()> {
         Command::BackupShow {
             file,
             cluster_secret,
+            replaces,
             target,
-        } => restore::show(&file, cluster_secret.as_deref(), &target),
+        } => restore::show(
+            &file,
+            cluster_secret.as_deref(),
+            replaces.as_deref(),
+            &target,
+        ),
         Command::CheckData(args) => migrate::check(&args),
         Command::Run { config } => {
             let config = config::Config::load(&config)

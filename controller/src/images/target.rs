@@ -227,6 +227,10 @@ impl Target {
     }
 
     /// Returns `None` for the plain form.
+    pub fn can_open(&self, form: Form) -> bool {
+        self.cipher(form).is_ok()
+    }
+
     fn cipher(&self, form: Form) -> anyhow::Result<Option<&Cipher>> {
         let found = self.ciphers.iter().find(|(own_form, _)| *own_form == form);
         ensure!(

@@ -17,7 +17,7 @@ use nube_state::identity::access_key;
 use nube_state::{AccessKey, Instance, State, codec};
 use serde::Serialize;
 
-use self::source::{Source, TargetArgs};
+use self::source::{Source, TargetArgs, USE_NEW_SECRET};
 use crate::auth::secret::{Secret, SecretFile};
 use crate::config::Config;
 use crate::setup::backup::Backup;
@@ -118,14 +118,23 @@ fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
     asleep.map(describe).collect()
 }
 
-/// Verifies a backup and prints a summary as JSON.
-pub fn show(place: &Path, secret: Option<&Path>, target: &TargetArgs) -> anyhow::Result<()> {
+/// Verifies a backup and prints a summary as JSON. It makes a restore's checks of the secret, so that
+/// the cluster in `replaced` is not stopped in vain.
+pub fn show(
+    place: &Path,
+    secret: Option<&Path>,
+    replaced: Option<&Path>,
+    target: &TargetArgs,
+) -> anyhow::Result<()> {
     let source = tokio::runtime::Runtime::new()?.block_on(Source::open(place, secret, target))?;
     let Backup {
         header,
         state,
         archive,
     } = source.backup;
+    if let Some(path) = secret {
+        read_secret(path, &state, replaced.filter(|_| !target.allow_old_secret))?;
+    }
     let nodes = state.hosts().map(|node| node.facts.name.to_string());
     let summary = serde_json::json!({
         "cluster_id": header.cluster_id,
@@ -156,8 +165,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         state,
         archive,
     } = source.backup;
-    let secret = read_secret(&args.cluster_secret, &state)?;
     let dir = &args.cluster.dir;
+    let compared = (!args.target.allow_old_secret).then_some(dir.as_path());
+    let secret = read_secret(&args.cluster_secret, &state, compared)?;
     anyhow::ensure!(
         args.replace || !dir.join("pki").exists(),
         "{} has a cluster: --replace puts it aside",
@@ -282,8 +292,8 @@ fn write_archive(dir: &Path, files: &[([u8; 32], bytes::Bytes)]) -> anyhow::Resu
 }
 
 /// Reads the secret and checks it against the backup. With another cluster's secret, the guests'
-/// SSH host keys would not match.
-fn read_secret(path: &Path, state: &State) -> anyhow::Result<SecretFile> {
+/// SSH host keys would not match. The controllers in `replaced` may know that it has leaked.
+fn read_secret(path: &Path, state: &State, replaced: Option<&Path>) -> anyhow::Result<SecretFile> {
     let file = SecretFile::load(path)?;
     file.check(state)
         .with_context(|| path.display().to_string())?;
@@ -300,7 +310,20 @@ fn read_secret(path: &Path, state: &State) -> anyhow::Result<SecretFile> {
             instance.id
         );
     }
+    let mut newer = replaced.into_iter().flat_map(controllers_secrets);
+    anyhow::ensure!(
+        !newer.any(|newer| newer.marks_as_stolen(&file)),
+        "{}: this secret has leaked, and the thief's credentials would work again; {USE_NEW_SECRET}",
+        path.display()
+    );
     Ok(file)
+}
+
+/// Returns the secrets of the controllers below a directory. A restore must work although their disks
+/// are damaged, so it skips what it cannot read.
+fn controllers_secrets(dir: &Path) -> impl Iterator<Item = SecretFile> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| SecretFile::load(&entry.path().join("cluster.secret")).ok())
 }
 
 /// Repeats the rotations of the secret that came after the backup.

@@ -53,10 +53,10 @@ fn list(text: &str) -> Vec<String> {
 }
 
 impl Discovery {
-    /// Each combination of endpoints and CA has its own file in `dir`.
-    pub(crate) fn open(dir: &Path, configured: &[String], ca_pem: &str) -> Self {
+    /// Each combination of endpoints and cluster has its own file in `dir`.
+    pub(crate) fn open(dir: &Path, configured: &[String], cluster: &str) -> Self {
         let mut hasher = DefaultHasher::new();
-        (configured, ca_pem).hash(&mut hasher);
+        (configured, cluster).hash(&mut hasher);
         let file = dir.join(format!("{:016x}", hasher.finish()));
         // It is only a cache, which the next response fills again.
         let text = std::fs::read_to_string(&file).unwrap_or_default();

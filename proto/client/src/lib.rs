@@ -54,8 +54,9 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 pub struct Options<'a> {
     /// `host:port` of each controller.
     pub endpoints: &'a [String],
-    /// Where to remember the cluster's controllers. `None` uses only `endpoints`.
-    pub discovery: Option<std::path::PathBuf>,
+    /// The directory in which to remember the cluster's controllers, and a text that names the cluster
+    /// whichever CA it has. `None` uses only `endpoints`.
+    pub discovery: Option<(std::path::PathBuf, String)>,
     pub ca_pem: String,
     pub credentials: Credentials,
     /// Name or id of the project that calls go to.
@@ -101,8 +102,9 @@ pub struct Client {
 impl Client {
     /// Builds the client without connecting.
     pub fn open(options: Options<'_>) -> Result<Self> {
-        let file = options.discovery.as_ref();
-        let discovery = file.map(|dir| Discovery::open(dir, options.endpoints, &options.ca_pem));
+        let place = options.discovery.as_ref();
+        let discovery =
+            place.map(|(dir, cluster)| Discovery::open(dir, options.endpoints, cluster));
         let (addresses, preferred) = match &discovery {
             Some(discovery) => discovery.addresses(),
             None => (options.endpoints.to_vec(), options.endpoints.len()),
@@ -323,6 +325,8 @@ struct Tries<'a> {
     all_refused: bool,
     /// Whether the user was notified that the call is slow.
     noticed: bool,
+    /// The first failure of a certificate. It ends the call once every controller has been tried.
+    rejection: Option<Error>,
 }
 
 impl<'a> Tries<'a> {
@@ -333,6 +337,7 @@ impl<'a> Tries<'a> {
             failures: 0,
             all_refused: true,
             noticed: false,
+            rejection: None,
         }
     }
 
@@ -368,13 +373,22 @@ impl<'a> Tries<'a> {
         self.all_refused &= verdict == Verdict::RetryRefused;
         let reason = retry::reason(status);
         if verdict == Verdict::Final {
-            return Err(match by_controller(status) {
-                true => Error::from_status(action, status),
-                false => Error::new(Exit::Unavailable, format!("{action}: {address}: {reason}"))
-                    .hint("check `ca`, `cert` and `key`: `cloudctl context show` names the files. If the cluster's \
-                         CA was replaced, a tenant logs in again, and an operator runs `cloud-controller \
-                         certify-operator` on a controller's host"),
+            if by_controller(status) {
+                return Err(Error::from_status(action, status));
+            }
+            // A removed controller may still answer at its address, with a CA that has been replaced.
+            self.rejection.get_or_insert_with(|| {
+                Error::new(Exit::Unavailable, format!("{action}: {address}: {reason}")).hint(
+                    "check `ca`, `cert` and `key`: `cloudctl context show` names the files. If the \
+                     cluster's CA was replaced, a tenant logs in again, and an operator runs \
+                     `cloud-controller certify-operator` on a controller's host",
+                )
             });
+        }
+        let is_round_over = self.failures as usize >= self.client.targets.len()
+            || self.started.elapsed() >= self.deadline();
+        if let Some(rejection) = self.rejection.take_if(|_| is_round_over) {
+            return Err(rejection);
         }
         if self.started.elapsed() >= self.deadline() {
             return Err(self.gave_up(action, address, status, &reason));

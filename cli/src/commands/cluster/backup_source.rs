@@ -48,6 +48,10 @@ pub struct Choice {
     /// this old, such as 2d.
     #[arg(long, value_name = "WHEN", value_parser = parse_past)]
     before: Option<u64>,
+    /// Accept a secret that is known to have been replaced, because the newer file is lost. After a
+    /// leak, the thief's credentials then work again.
+    #[arg(long)]
+    allow_old_secret: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -112,6 +116,7 @@ impl Source<'_> {
     fn command(&self, verb: &str, not_after_ms: Option<u64>) -> Result<Command> {
         let mut command = Command::new(binary("cloud-controller")?);
         command.arg(verb).arg("--cluster-secret").arg(self.secret);
+        command.args(self.choice.allow_old_secret.then_some("--allow-old-secret"));
         let bucket = &self.choice.bucket;
         if let Some(file) = &bucket.s3_credentials {
             command.arg("--s3-credentials").arg(file);
@@ -129,10 +134,11 @@ impl Source<'_> {
         Ok(command)
     }
 
-    /// Reads and checks the backup. It changes nothing.
-    pub fn verify(&self, track: &Track<'_>) -> Result<Summary> {
+    /// Checks the backup and the secret for a restore into `dir`. It changes nothing.
+    pub fn verify(&self, dir: &Path, track: &Track<'_>) -> Result<Summary> {
         track.doing("reading the backup");
         let mut show = self.command("backup-show", self.choice.before)?;
+        show.arg("--replaces").arg(dir);
         let backup: Summary = run_for_json(show.arg(self.place), "reading the backup", track)?;
         track.done(&format!(
             "backup of {} at {}, taken {}",

@@ -37,6 +37,10 @@ pub async fn run(app: &App, mut args: Join) -> Result<()> {
         let own_ip = system::address_towards(&args.controllers)?;
         args.address = Some(SocketAddr::new(own_ip, system::PORT).to_string());
     }
+    if args.again {
+        let dir = app.global.dir.clone();
+        args.joined_as = again::joined_name(&dir.unwrap_or_else(|| system::Service::Agent.dir()))?;
+    }
     let Some(dir) = &app.global.dir else {
         return service::run(app, args, &token).await;
     };
@@ -55,10 +59,14 @@ pub async fn run(app: &App, mut args: Join) -> Result<()> {
         enroll(app, &dir, &args, &token).await?
     };
     let start = start_line(&dir, args.address.is_some());
-    let text = format!(
+    let mut text = format!(
         "Joined as {}. Start it with:\n  {start}\n",
         describe_member(&answer)
     );
+    if args.again {
+        text += "If its agent runs, end that first, because it has the old key. In a trial cluster, \
+                 `cloudctl up` then starts it.\n";
+    }
     app.output.value(&json(&answer, &config, &start), |_| text)
 }
 
@@ -164,6 +172,7 @@ async fn attempt(
         token: token.text.clone(),
         certificate_signing_request: key.der.clone().into(),
         address: args.address.clone().unwrap_or_default(),
+        joined_as: args.joined_as.clone().unwrap_or_default(),
     };
     let answer = JoinServiceClient::new(channel).join(request).await;
     answer

@@ -9,6 +9,7 @@ use nube_proto::v1::{
     SetMemberAddressRequest,
 };
 
+use super::up::layout::LocalCluster;
 use crate::commands::App;
 
 /// Creates a join token and prints the command that uses it.
@@ -67,6 +68,13 @@ pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     let done = client
         .call("remove member", rpc::RemoveMember(request))
         .await?;
+    // A stopped controller does not hear of its removal, and `up` would start it again.
+    let dir = app.cloud_dir()?;
+    if app.locations()?.config_dir() == dir
+        && let Some(trial) = LocalCluster::read(&dir)?
+    {
+        trial.mark_removed(&dir, member)?;
+    }
     let render = |_| format!("member {member} is removed; its directory may be deleted\n");
     app.output.message(&done, render)
 }

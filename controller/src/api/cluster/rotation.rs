@@ -1,12 +1,15 @@
 //! Replaces the CA and the cluster secret. Every controller stores the new key before the log names
 //! it, so an interrupted call leaves only an unused key behind.
 
+mod after_leak;
+
+use std::time::Duration;
+
 use nube_proto::peer::v1::StageKeysRequest;
 use nube_proto::v1;
 use nube_proto::v1::rotation_service_server::RotationService;
 use nube_state::cluster::ca::{self, Fingerprint, Rotation, Stage};
-use nube_state::cluster::{backup_schedule, secret, version};
-use nube_state::site::site;
+use nube_state::cluster::{secret, version};
 use nube_state::{Command, State};
 use tonic::{Request, Response, Status};
 
@@ -17,6 +20,11 @@ use crate::auth::secret::{Line, SecretFile};
 use crate::context::{SharedContext, keys};
 use crate::replica::view::View;
 use crate::wire::{Reply, status};
+
+/// A rotation after a leak counts as interrupted for this long. Later, its file is taken for a mistake.
+const REPEAT_MAX_MS: u64 = 3_600_000;
+/// The leader confirms within this time that all controllers have changed their CA.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(8);
 
 pub struct Service {
     pub context: SharedContext,
@@ -48,6 +56,9 @@ fn host_step(rotation: Rotation, host: &nube_state::Node) -> String {
     let join_again =
         format!("run `cloudctl node add {name}`, and its line with --again on the host");
     match rotation.stage {
+        _ if !rotation.is_after_leak && rotation.has_cut_off(host) => {
+            format!("it is cut off; {join_again}")
+        }
         Stage::Controllers => "it follows the controllers".to_owned(),
         Stage::Finished => format!("it is cut off; {join_again}"),
         Stage::Hosts if rotation.is_after_leak && host.reachable => join_again,
@@ -61,59 +72,35 @@ fn host_step(rotation: Rotation, host: &nube_state::Node) -> String {
     }
 }
 
-/// Returns what the thief of a controller's disk has, and Nube cannot replace.
-fn steps_after_leak(state: &State) -> Vec<String> {
-    let site = site::current(state);
-    let has_bucket =
-        backup_schedule::current(state).is_some_and(|schedule| schedule.plan.s3.is_some());
-    let has_proxy = nube_state::network::proxy::settings(state).is_some();
-    let has_new_ca = ca::last(state).is_some_and(|rotation| rotation.is_after_leak);
-    let steps = [
-        (
-            !has_new_ca,
-            "if a controller's disk was stolen too, the thief has the CA's key and can get this secret; follow \"After a leak\" in docs/operations/rotation.md from its start",
-        ),
-        (
-            ca::unfinished(state).is_some_and(|rotation| rotation.is_after_leak),
-            "join each host again, as `cloudctl cluster ca` says",
-        ),
-        (
-            true,
-            "check `cloudctl principal list` and `cloudctl events --all-projects` for roles and changes that you did not make",
-        ),
-        (
-            site.mail.is_none(),
-            "tell your tenants, because there is no mail server; docs/operations/rotation.md lists what they must renew",
-        ),
-        (
-            site.mail.is_some(),
-            "change the mail server's password, and set it with `cloudctl site mail`",
-        ),
-        (
-            site.provider.is_some(),
-            "get a new client secret from the identity provider, and end its sessions for this site",
-        ),
-        (
-            has_bucket,
-            "replace the key of the backups' bucket, and pass it to `cloudctl cluster backup-schedule set`",
-        ),
-        (site.heartbeat.is_some(), "replace the heartbeat URL"),
-        (
-            !site.acme.is_empty() || has_proxy,
-            "have the certificates of the site and of published names revoked, because their keys were stored",
-        ),
-        (
-            nube_state::site::webhook::of_owner(state, None)
-                .next()
-                .is_some(),
-            "delete and create the cluster's webhooks, and give their receivers the new keys",
-        ),
-    ];
-    let needed = steps.into_iter().filter(|(is_needed, _)| *is_needed);
-    needed.map(|(_, step)| step.to_owned()).collect()
+/// Refuses the file of an earlier leak, with which the operator would wrongly think that the thief is
+/// locked out.
+fn check_repeat(state: &State) -> Result<(), Status> {
+    let Some(leak) = secret::last_leak(state) else {
+        return Ok(());
+    };
+    if ca::awaits_new_secret(state) || state.time.since_ms(leak.since) > REPEAT_MAX_MS {
+        return Err(refuse(format!(
+            "this file has been in use since {}, so nothing was replaced or revoked; name a file that \
+             does not exist yet",
+            nube_billing::rfc3339(leak.since)
+        )));
+    }
+    Ok(())
 }
 
 impl Service {
+    /// Gives the controllers time to change their CA, because this call follows that one at once.
+    async fn await_controllers(&self) {
+        let is_changing = || {
+            let rotation = ca::unfinished(&self.context.views.now());
+            rotation.is_some_and(|rotation| rotation.stage == Stage::Controllers)
+        };
+        let deadline = tokio::time::Instant::now() + CONFIRMATION_MAX;
+        while is_changing() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// Reads the state, and refuses while a controller could not take part.
     async fn read_upgraded(&self) -> Result<View, Status> {
         self.context.await_members().await?;
@@ -330,9 +317,14 @@ impl RotationService for Service {
         let draft: SecretFile = change.draft.parse().map_err(invalid)?;
         let (new, previous) = self.read_draft(&draft, change.after_leak)?;
         let previous = previous.map(|line| line.id);
+        self.await_controllers().await;
         let state = self.read_upgraded().await?;
         let members = keys::member_ids(&state);
-        if secret::current(&state) != Some(new.id) {
+        let was_in_use = secret::current(&state) == Some(new.id);
+        if was_in_use && new.is_after_leak {
+            check_repeat(&state)?;
+        }
+        if !was_in_use {
             secret::check_rotation(&state, new.id, previous)
                 .map_err(|refusal| status::from_refusal(&refusal))?;
             draft.check(&state).map_err(invalid)?;
@@ -356,8 +348,9 @@ impl RotationService for Service {
         Ok(Response::new(v1::RotateSecretResponse {
             generation: generation.number,
             since_ms: generation.since.0,
+            was_in_use,
             next_steps: if new.is_after_leak {
-                steps_after_leak(&done.state)
+                after_leak::steps(&done.state)
             } else {
                 Vec::new()
             },

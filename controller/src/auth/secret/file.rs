@@ -120,14 +120,20 @@ impl SecretFile {
         self.first.id == other.first.id
     }
 
+    /// Returns whether this file has a generation that followed a leak, and the other file lacks it.
+    pub fn marks_as_stolen(&self, other: &Self) -> bool {
+        let is_lacking = |line: &Line| line.is_after_leak && other.find(line.id).is_none();
+        self.is_of_same_cluster(other) && self.later.iter().any(is_lacking)
+    }
+
     /// Fails if the state names a generation that this file lacks.
     pub fn check(&self, state: &State) -> anyhow::Result<()> {
         let mut used = state.secret_generations.iter();
         match used.find(|generation| self.find(generation.id).is_none()) {
             None => Ok(()),
             Some(lacking) => anyhow::bail!(
-                "it is from before the secret was replaced at {}; use the file that `cloudctl cluster \
-                 rotate-secret` has saved, or that of another controller",
+                "it is another cluster's, or from before the secret was replaced at {}; use the file \
+                 that `cloudctl cluster rotate-secret` has saved, or that of another controller",
                 nube_billing::rfc3339(lacking.since)
             ),
         }

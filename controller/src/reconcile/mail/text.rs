@@ -272,7 +272,7 @@ impl Writer<'_> {
         Some(letter(&self.state.people.get(&id)?.email, subject, body))
     }
 
-    /// Writes to everyone in the project. Returns `None` for a project without an address.
+    /// Writes to everyone with a role in the project or the cluster. Returns `None` without an address.
     fn secret_leaked(&self) -> Option<Letter> {
         let site = site::current(self.state).title();
         let fingerprint = self.context.tls.authorities().now().current.fingerprint();
@@ -291,8 +291,9 @@ impl Writer<'_> {
              If `cloudctl` or an AWS tool refuses the server's certificate, log in again or get the CA \
              from the operator. Its SHA-256 fingerprint is {fingerprint}."
         );
+        let scope = self.project.map_or(site, |_| &self.name);
         let mut letter = self.notice(
-            format!("Renew your credentials for {}", self.name),
+            format!("Renew your credentials for {scope}"),
             body,
             "/instances",
         );

@@ -30,7 +30,14 @@ pub struct TargetArgs {
     /// Take the target's newest backup that is not newer than this Unix time in milliseconds.
     #[arg(long, value_name = "MS")]
     not_after_ms: Option<u64>,
+    /// Accept a secret that is known to have been replaced, because the newer file is lost.
+    #[arg(long)]
+    pub allow_old_secret: bool,
 }
+
+/// The end of the refusal of a secret that has been replaced.
+pub const USE_NEW_SECRET: &str = "use the file that `cloudctl cluster rotate-secret` has saved. If it is \
+    lost, add --allow-old-secret, and replace the secret again after the restore";
 
 /// A verified backup, and the target that it was read from.
 pub struct Source {
@@ -83,6 +90,11 @@ impl Source {
         let oldest = backups
             .first()
             .context("it has no backup of the cluster with this secret")?;
+        // The old secret may be a thief's, and would return to use.
+        anyhow::ensure!(
+            args.allow_old_secret || backups.iter().all(|backup| target.can_open(backup.form)),
+            "it has a backup from after the cluster secret was replaced; {USE_NEW_SECRET}"
+        );
         let describe =
             |backup: &Listed| nube_billing::rfc3339(nube_types::TimestampMs(backup.time_ms));
         let chosen = backups.iter().rfind(|backup| {

@@ -49,11 +49,20 @@ pub struct Rotation {
     pub stage: Stage,
     #[n(4)]
     pub begun_at: TimestampMs,
+    /// `None` for the cluster's first CA.
+    #[n(5)]
+    old_ca: Option<Fingerprint>,
 }
 
 impl Rotation {
     pub fn deadline(&self) -> TimestampMs {
         TimestampMs(self.begun_at.0.saturating_add(ROTATION_DAYS * 86_400_000))
+    }
+
+    /// Returns whether the host's CA is no longer accepted, so that it cannot follow by itself.
+    pub fn has_cut_off(&self, host: &Node) -> bool {
+        let has_old_ca = self.old_ca.is_none_or(|old| host.trust.ca == Some(old));
+        host.trust.ca != Some(self.new_ca) && (self.stage == Stage::Finished || !has_old_ca)
     }
 
     pub fn awaits(&self, host: &Node) -> bool {
@@ -148,8 +157,8 @@ pub fn already_begun() -> Refusal {
 
 pub(super) fn controllers_pending() -> Refusal {
     refusal(
-        "some controllers do not use the new CA yet; `cloudctl cluster ca` names them, so start or \
-         remove those",
+        "some controllers do not use the new CA yet, which takes a few seconds; if this lasts, \
+         `cloudctl cluster ca` says what each needs",
     )
 }
 
@@ -223,6 +232,7 @@ fn begin(
         is_after_leak,
         stage: Stage::Controllers,
         begun_at: state.time,
+        old_ca: last(state).map(|rotation| rotation.new_ca),
     }))
 }
 

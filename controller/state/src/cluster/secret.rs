@@ -86,8 +86,12 @@ pub(crate) fn change(state: &mut State, change: ChangeSecret) -> Result<Outcome,
             begin_generation(state, id, is_after_leak);
         }
         ChangeSecret::ConfirmSshKeys(number) => {
-            let confirm = |generation: &mut Generation| generation.awaits_ssh_keys = false;
-            state.secret_generations.update(&number, confirm);
+            let generation = state.secret_generations.get(&number);
+            if generation.is_some_and(|generation| generation.awaits_ssh_keys) {
+                let confirm = |generation: &mut Generation| generation.awaits_ssh_keys = false;
+                state.secret_generations.update(&number, confirm);
+                announce_leak(state);
+            }
         }
     }
     Ok(Outcome::Done)
@@ -131,7 +135,7 @@ pub fn begin_generation(state: &mut State, id: GenerationId, is_after_leak: bool
     }
 }
 
-/// Ends what a thief can derive from the secret and the state, and tells everyone what to renew.
+/// Ends what a thief can derive from the secret and the state.
 fn revoke_credentials(state: &mut State) {
     access_key::forget_all(state);
     for hash in Vec::from_iter(state.join_tokens.iter().map(Record::key)) {
@@ -147,6 +151,11 @@ fn revoke_credentials(state: &mut State) {
             person.reset = None;
         });
     }
+}
+
+/// Tells everyone what to renew. This is a step of its own, because a restore cannot record events.
+fn announce_leak(state: &mut State) {
+    mail::queue(state, None, Topic::SecretLeaked);
     for project in Vec::from_iter(state.projects.iter().map(Record::key)) {
         mail::queue(state, Some(project), Topic::SecretLeaked);
         let note = Note::new("project.secrets_leaked", Kind::Project, project, "");

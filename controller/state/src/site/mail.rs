@@ -109,7 +109,7 @@ pub enum Topic {
     /// A limit or a suspension of its parent has halted a child's instances.
     #[n(13)]
     ParentLimit,
-    /// The cluster secret has leaked, and the project has to renew its credentials.
+    /// The cluster secret has leaked, and the people of the project or the cluster must renew credentials.
     #[n(14)]
     SecretLeaked,
 }
@@ -194,7 +194,7 @@ pub fn is_on(state: &State) -> bool {
 }
 
 /// Returns the messages to send now, with invoices last. After a restore, mail waits for the next
-/// invoice number, except for the messages that a person is waiting for.
+/// invoice number, except for the messages that a person is waiting for or must act on.
 pub fn due(state: &State) -> Vec<&Mail> {
     let is_due = |mail: &&Mail| mail.due_at.is_some_and(|at| at <= state.time) && is_on(state);
     let mut due = Vec::from_iter(state.mail.iter().filter(is_due));
@@ -202,7 +202,11 @@ pub fn due(state: &State) -> Vec<&Mail> {
         due.retain(|mail| {
             matches!(
                 mail.topic,
-                Topic::Invitation(_) | Topic::Reset(_) | Topic::CodesReset(_) | Topic::Test(_)
+                Topic::Invitation(_)
+                    | Topic::Reset(_)
+                    | Topic::CodesReset(_)
+                    | Topic::Test(_)
+                    | Topic::SecretLeaked
             )
         });
     }

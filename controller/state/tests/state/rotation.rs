@@ -117,6 +117,27 @@ fn a_routine_rotation_waits_for_every_controller_and_host() {
 }
 
 #[test]
+fn a_host_that_was_cut_off_stays_so_in_the_next_rotation() {
+    let cloud = &mut cloud();
+    let cut_off = |cloud: &Cloud| {
+        let rotation = ca::last(cloud.state()).expect("begun");
+        [HOME, SPARE].map(|host| rotation.has_cut_off(cloud.host(host)))
+    };
+    for command in [
+        begin(1, false),
+        confirm_controllers(1),
+        confirm_host(HOME, 1),
+    ] {
+        cloud.done(command);
+    }
+    assert_eq!(cut_off(cloud), [false, false]);
+    for command in [finish(true), begin(2, false), confirm_controllers(2)] {
+        cloud.done(command);
+        assert_eq!(cut_off(cloud), [false, true]);
+    }
+}
+
+#[test]
 fn after_a_leak_the_secret_comes_between_the_controllers_and_the_hosts() {
     let cloud = &mut cloud();
     let name = cloud.host(HOME).facts.name.to_string();
@@ -133,6 +154,11 @@ fn after_a_leak_the_secret_comes_between_the_controllers_and_the_hosts() {
     cloud.refuses(finish(true), "rotate-secret --leaked");
     cloud.done(rotate_secret(2, Some(1), true));
     assert!(cloud.state().join_tokens.is_empty());
+    for _ in 0..2 {
+        cloud.done(Command::ChangeSecret(secret::ChangeSecret::ConfirmSshKeys(
+            3,
+        )));
+    }
     assert_eq!(
         cloud.events("project.secrets_leaked").len(),
         cloud.state().projects.len()

@@ -407,6 +407,10 @@ pub fn margin(voters: usize, good: usize) -> Check {
             let todo = "any failure stops it and may lose data: run three controllers";
             Check::warn(AREA, name, found, todo)
         }
+        Some(0) if good == voters => {
+            let todo = "one failure stops writes: add a controller";
+            Check::warn(AREA, name, found, todo)
+        }
         Some(0) => {
             let todo = "one more failure stops writes: bring the others back now";
             Check::warn(AREA, name, found, todo)

@@ -22,7 +22,8 @@ pub fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
     parsed.map_while(Result::ok).collect()
 }
 
-fn first_subject(pem: &str) -> Option<String> {
+/// Every CA of a cluster has the same subject.
+pub fn first_subject(pem: &str) -> Option<String> {
     subject(certificates(pem).first()?)
 }
 

@@ -17,7 +17,7 @@ use nube_proto::v1::{
 use crate::args::Confirm;
 use crate::commands::App;
 use crate::files;
-use crate::output::progress::Progress;
+use crate::output::progress::{Progress, warn};
 use crate::output::table::{Style, Table};
 
 /// A host that answers follows within seconds, so the command ends after this long without progress.
@@ -166,13 +166,17 @@ async fn follow(client: &Client) -> Result<Ca> {
     }
 }
 
-/// It does not wait, because this client's certificate ends as soon as the controllers have changed.
 async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Result<()> {
     let request = RotateCaRequest {
         request_id: client.request_id(),
         accepted_fingerprint: fingerprint,
     };
     let begun = client.call("rotate the CA", request).await?;
+    // A certificate that is issued before the change would end with this client's. The refusal of this
+    // one is the sign that the controllers have changed.
+    let mut waiter = Waiter::new(FOLLOW_MAX);
+    let is_changing = |ca: Ca| ca.stage() == CaStage::Controllers;
+    while get(client).await.is_ok_and(is_changing) && waiter.again().await {}
     app.output.message(&begun, |_| {
         "The controllers are changing to the new CA, and all operator certificates end. On a \
          controller's host, run:\n  cloud-controller certify-operator\n  cloudctl cluster rotate-secret \
@@ -210,6 +214,12 @@ pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
         after_leak: args.leaked,
     };
     let rotated = client.call("rotate the secret", request).await?;
+    if is_repeated && rotated.was_in_use {
+        warn(&format!(
+            "nothing was replaced or revoked, because {name} was in use already; to replace the secret \
+             once more, name a new file"
+        ));
+    }
     app.output.message(&rotated, |_| {
         let mut text = format!(
             "Generation {} of the cluster secret is in use since {}.\n\
@@ -217,9 +227,6 @@ pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
             rotated.generation,
             time(rotated.since_ms)
         );
-        if is_repeated {
-            text += "The file existed. To replace the secret once more, name a new one.\n";
-        }
         if !rotated.next_steps.is_empty() {
             text += "\nWhat Nube cannot do for you:\n";
         }

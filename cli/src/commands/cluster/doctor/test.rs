@@ -179,7 +179,7 @@ fn the_margin_of_the_quorum_is_counted() {
         (5, 3, Verdict::Warn, "one more failure"),
         // An even number of voters tolerates no more failures than the odd number below it.
         (4, 4, Verdict::Ok, "survives 1 failure"),
-        (2, 2, Verdict::Warn, "one more failure"),
+        (2, 2, Verdict::Warn, "add a controller"),
     ];
     for (voters, good, verdict, words) in cases {
         let check = cluster::margin(voters, good);

@@ -30,7 +30,7 @@ pub async fn run(app: &App, args: &Init, source: &Source<'_>, name: &str) -> Res
     }
     let progress = Progress::new();
     let track = progress.track("restore");
-    let backup = source.verify(&track)?;
+    let backup = source.verify(std::path::Path::new(HOME), &track)?;
     let own_host = own_host(args, &backup, name)?;
     let address = own_address(args)?;
     if has_cluster {

@@ -52,4 +52,7 @@ pub struct Join {
     /// their projects.
     #[arg(long, conflicts_with_all = ["controller-role", "zone"])]
     pub again: bool,
+    /// The name that a host which joins again has had so far.
+    #[arg(skip)]
+    pub joined_as: Option<String>,
 }

@@ -131,8 +131,28 @@ impl LocalCluster {
             }
         }
         names.retain(|name| !dir.join(name).join(REMOVED).exists());
+        // The directory of a removed controller may be deleted.
+        let is_present = |name: &String| dir.join(name).exists();
+        if dir.join("pki").exists() && names.iter().any(is_present) {
+            names.retain(is_present);
+        }
         names.sort();
         names
+    }
+
+    /// Marks the directory of a stopped controller as a running one marks its own.
+    pub fn mark_removed(&self, dir: &Path, member: u64) -> Result<()> {
+        for name in self.controller_names(dir) {
+            let home = dir.join(name);
+            let config = crate::files::read_text_if_there(&home.join("controller.toml"))?;
+            let config = config.and_then(|text| text.parse::<toml::Table>().ok());
+            let id = config.and_then(|config| config.get("id")?.as_integer());
+            let is_running = super::process::Process::in_directory(&home).is_running();
+            if id.is_some_and(|id| u64::try_from(id) == Ok(member)) && !is_running {
+                fs::write(home.join(REMOVED), "").context(format!("`{}`", home.display()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Port of a controller, counted from 1.
@@ -235,6 +255,8 @@ mod test {
             cluster.controller_names(dir.path()),
             ["controller-2", "controller-9"]
         );
+        file("pki/ca.pem");
+        assert_eq!(cluster.controller_names(dir.path()), ["controller-9"]);
     }
 
     #[test]

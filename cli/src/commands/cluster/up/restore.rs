@@ -47,7 +47,7 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
         secret: &args.secret,
         choice: &args.choice,
     };
-    let backup = source.verify(&track)?;
+    let backup = source.verify(&dir, &track)?;
     let cluster = cluster(&dir, &args, &backup)?;
     if args.replace {
         stop(&dir, &cluster, &track).await?;

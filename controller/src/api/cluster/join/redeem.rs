@@ -33,6 +33,7 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
         let state = context.read().await?;
         is_known(&state, &hash).then_some(()).ok_or_else(refused)?;
     }
+    check_same_host(&context.views.now(), &hash, &request.joined_as)?;
     let csr = &request.certificate_signing_request;
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
     // Sign under a dummy name first, so that an invalid CSR does not use up the token.
@@ -63,6 +64,27 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
 fn is_known(state: &State, hash: &[u8; 32]) -> bool {
     let token = state.join_tokens.get(hash);
     token.is_some_and(|token| state.time < token.expires_at)
+}
+
+/// Refuses a token that was pasted on the wrong host, which would put two hosts out of service.
+fn check_same_host(state: &State, hash: &[u8; 32], joined_as: &str) -> Result<(), Status> {
+    let token = state.join_tokens.get(hash);
+    // A retry finds the host that its first attempt has added.
+    let Some(token) = token.filter(|token| token.spent.is_none()) else {
+        return Ok(());
+    };
+    let names = [token.name.as_str(), joined_as];
+    let is_either = |host: &nube_state::Node| names.contains(&host.facts.name.as_str());
+    if joined_as.is_empty() || joined_as == token.name.as_str() || !state.hosts().any(is_either) {
+        return Ok(());
+    }
+    let own_name = field::name("joined_as", joined_as)?;
+    let text = format!(
+        "this token is for the host `{}`, but this host is `{own_name}`; run `cloudctl node add \
+         {own_name}` for its own token. To rename it, remove it first",
+        token.name
+    );
+    Err(status::precondition("OTHER_HOST", text))
 }
 
 fn refused() -> Status {

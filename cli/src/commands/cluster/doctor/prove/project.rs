@@ -8,7 +8,8 @@ use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_present::quota::UNLIMITED;
 use nube_proto::v1::{
-    CreateProjectRequest, DiskFormat, GenerateSshKeyRequest, Instance, ListProjectsRequest, Node,
+    CreateProjectRequest, DiskFormat, GenerateSshKeyRequest, Instance, ListImagesRequest,
+    ListProjectsRequest, Node, SetImageShareRequest,
 };
 use tempfile::TempDir;
 
@@ -117,7 +118,26 @@ impl Project {
 
     async fn delete_project(&self, name: &str) -> Result<()> {
         let delete = ["project", "delete", name, "--with-contents", "--yes"];
-        self.cloudctl(&delete).await.map(drop)
+        self.cloudctl(&delete).await?;
+        // A share outlasts its project, and an image has only a limited number of them.
+        let request = ListImagesRequest::default();
+        for image in self.caller.all("list images", request).await?.images {
+            if image.shared_with.iter().any(|project| project == name) {
+                self.set_share(&image.id, name, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_share(&self, image: &str, project: &str, shared: bool) -> Result<()> {
+        let request = SetImageShareRequest {
+            request_id: request_id(),
+            image: image.to_owned(),
+            project: project.to_owned(),
+            shared,
+            ..Default::default()
+        };
+        self.caller.call("share image", request).await.map(drop)
     }
 
     pub async fn delete(&self) -> Result<()> {
@@ -165,14 +185,7 @@ impl Project {
         let image = match image::get(&self.caller, name.to_owned()).await {
             Ok(image) if image.public => image,
             Ok(image) => {
-                let share = nube_proto::v1::SetImageShareRequest {
-                    request_id: request_id(),
-                    image: image.id.clone(),
-                    project: self.name.clone(),
-                    shared: true,
-                    ..Default::default()
-                };
-                self.caller.call("share image", share).await?;
+                self.set_share(&image.id, &self.name, true).await?;
                 image
             }
             Err(error) if error.exit() == Exit::NotFound => {

@@ -32,14 +32,42 @@ fn accept_ca(cloud: &Cloud, controller: &str, more: &[&str]) -> Result<String> {
         .to_owned())
 }
 
-fn join_again(cloud: &Cloud, host: &str) -> Result<()> {
-    let added = json(cloud, &format!("node add {host}"))?;
+/// Pastes the line for the host `name` on `host`.
+fn paste_token(cloud: &Cloud, name: &str, host: &str) -> Result<String> {
+    let added = json(cloud, &format!("node add {name}"))?;
     let mut join = clean_command(bin("cloudctl")?);
     join.args(["join", "--again", "--token", text(&added["token"])?]);
     join.args(["--controller", &format!("127.0.0.1:{}", cloud.base_port())]);
-    run(join.arg("--dir").arg(cloud.dir().join(host)))?.ok()?;
+    run(join.arg("--dir").arg(cloud.dir().join(host)))?.ok()
+}
+
+fn join_again(cloud: &Cloud, host: &str) -> Result<()> {
+    paste_token(cloud, host, host)?;
     cloud.process(host)?.kill()?;
     cloud.start().map(drop)
+}
+
+/// Runs the stolen controller at its old address, which the operator's configuration still lists.
+fn commands_pass_the_stolen_controller(cloud: &Cloud, stolen: &Path) -> Result<()> {
+    let report = cloud.try_ctl(&["doctor"])?.out;
+    let port = cloud.base_port() + 2;
+    ensure!(!report.contains(&format!(":{port}")), "{report}");
+    let mut controller = clean_command(bin("cloud-controller")?);
+    controller
+        .args(["run", "--config"])
+        .arg(stolen.join("controller.toml"));
+    let mut controller = controller.stderr(std::process::Stdio::null()).spawn()?;
+    let listens = || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?);
+    let passed = cloud.until("it listens", listens).and_then(|_| {
+        // A client that has forgotten the removal begins with that address once in three times.
+        (0..12).try_for_each(|_| {
+            fs::remove_dir_all(cloud.dir().join("controllers"))?;
+            ctl(cloud, "list").map(drop)
+        })
+    });
+    controller.kill()?;
+    controller.wait()?;
+    passed
 }
 
 fn open_backups(cloud: &Cloud, target: &Path, secret: &Path) -> Result<String> {
@@ -86,7 +114,6 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     let stolen_secret = stolen.join("cluster.secret");
     let removal = cloud.try_ctl(&["cluster", "remove", "3"])?;
     assert!(removal.err.contains("knew the CA's key"), "{}", removal.err);
-    fs::write(cloud.dir().join("controller-3/removed"), "")?;
     let thief = thief(cloud, &stolen)?;
     thief.ctl(&["list"])?;
     open_backups(cloud, &target, &stolen_secret)?;
@@ -100,13 +127,13 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     accept_ca(cloud, "controller-2", &[])?;
     assert!(watch.try_wait()?.is_none(), "the thief's watch is open");
     ctl(cloud, &rotate_ca)?;
+    cloud.certify_operator()?;
     cloud.until("the thief's certificate is refused", || {
         thief.is_refused("CA was replaced")
     })?;
     cloud.until("the thief's watch has ended", || {
         watch.try_wait()?.context("it runs")
     })?;
-    cloud.certify_operator()?;
 
     // Nothing learns the new CA from the old one, and nobody joins with an old access key.
     let old_ca = tenant.ca()?;
@@ -118,10 +145,22 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     );
     refused_for(cloud, "node add node-1", 1, "rotate-secret --leaked")?;
     let secret = cloud.scratch().join("new.secret");
-    ctl(
-        cloud,
-        &format!("cluster rotate-secret --leaked --yes {}", secret.display()),
-    )?;
+    let secret_name = secret.display().to_string();
+    let rotate_secret = [
+        "cluster",
+        "rotate-secret",
+        "--leaked",
+        "--yes",
+        &secret_name,
+    ];
+    let steps = cloud.try_ctl(&rotate_secret)?.ok()?;
+    assert!(steps.contains("join each host again"), "{steps}");
+    let repeated = cloud.try_ctl(&rotate_secret)?;
+    assert!(
+        repeated.err.contains("nothing was replaced"),
+        "{}",
+        repeated.err
+    );
     cloud.until("the access key has ended", || {
         tenant.is_refused("access key")
     })?;
@@ -132,6 +171,11 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     assert!(ended.to_string().contains("authentication"), "{ended}");
     runtime.block_on(site.log_in(EMAIL, PASSWORD, ""))?;
 
+    let slip = paste_token(cloud, "node-2", "node-1").expect_err("another host's token");
+    assert!(
+        format!("{slip:#}").contains("this host is `node-1`"),
+        "{slip:#}"
+    );
     for host in ["node-1", "node-2"] {
         join_again(cloud, host)?;
     }
@@ -145,6 +189,8 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
         cloud.scratch().join("thief/ca.pem"),
     )?;
     thief.is_refused("CA was replaced")?;
+
+    commands_pass_the_stolen_controller(cloud, &stolen)?;
 
     // The generated key is revoked, and the imported one opens the guest that has kept running.
     assert_eq!(
@@ -175,6 +221,11 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     open_backups(cloud, &target, &secret)?;
 
     // A backup from before the leak brings neither the stolen secret nor its credentials back.
+    let refusal = cloud
+        .restore(&early_backup, &stolen_secret, true)?
+        .refused(1)?;
+    assert!(refusal.contains("this secret has leaked"), "{refusal}");
+    ctl(cloud, "list").context("the refusal has stopped the cluster")?;
     let restored = cloud.restore(&early_backup, &secret, true)?.ok()?;
     assert!(restored.contains("\"precedes_leak\": true"), "{restored}");
     cloud.start()?;
