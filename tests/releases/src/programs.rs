@@ -14,7 +14,7 @@ pub const NAMES: [&str; 3] = ["cloudctl", "cloud-controller", "cloud-agent"];
 pub struct Programs {
     pub source: PathBuf,
     binaries: PathBuf,
-    images: PathBuf,
+    pub images: PathBuf,
 }
 
 impl Programs {
@@ -53,6 +53,23 @@ impl Programs {
             programs.build_image("micro-container")?;
         }
         Ok(programs)
+    }
+
+    /// Packs a release's unoptimized programs with its own `xtask`, and returns the package.
+    pub fn package(&self) -> Result<PathBuf> {
+        let out = self.binaries.with_file_name("debian");
+        let package = out.join(format!("nube_{}_amd64.deb", self.version()?));
+        if !package.exists() {
+            let releases = workspace().join("target/releases");
+            let lock = File::create(releases.join("lock"))?;
+            lock.lock()?;
+            let mut xtask = self.builder(self.binaries.join("xtask"));
+            xtask.env("CARGO_TARGET_DIR", releases.join("build"));
+            // Its sources are not a Git repository, from which it would take the time.
+            xtask.env("SOURCE_DATE_EPOCH", "1700000000");
+            run(xtask.args(["deb", "--profile", "dev", "--out"]).arg(out))?.ok()?;
+        }
+        Ok(package)
     }
 
     pub fn command(&self, name: &str) -> Command {
@@ -107,17 +124,25 @@ impl Programs {
         Ok(())
     }
 
+    /// A program that builds from the release's sources.
+    fn builder(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(&self.source).env_remove("PROTOC");
+        // Otherwise xtask would use this workspace instead of the release's.
+        command.env_remove("CARGO_MANIFEST_DIR");
+        // A release need not pass the lints of a later clippy.
+        command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+        command.env("CARGO_INCREMENTAL", "0");
+        command.env("CARGO_PROFILE_DEV_DEBUG", "false");
+        command
+    }
+
     fn build(&self, target: &Path) -> Result<()> {
         let names = || NAMES.into_iter().chain(["xtask"]);
-        let mut cargo = Command::new("cargo");
+        let mut cargo = self.builder("cargo");
         cargo.args(["build", "--locked", "--workspace"]);
         cargo.args(names().flat_map(|name| ["--bin", name]));
-        cargo.env("CARGO_TARGET_DIR", target).env_remove("PROTOC");
-        cargo.env("CARGO_INCREMENTAL", "0");
-        // A release need not pass the lints of a later clippy.
-        cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "false");
-        run(cargo.current_dir(&self.source))?.ok()?;
+        run(cargo.env("CARGO_TARGET_DIR", target))?.ok()?;
         let unfinished = self.binaries.with_extension("new");
         fs::create_dir_all(&unfinished)?;
         for name in names() {
@@ -130,11 +155,8 @@ impl Programs {
         let out = self.images.join(name);
         if !out.join("image.json").exists() {
             // It may need the user's `NUBE_DEBIAN_MIRROR`.
-            let mut xtask = Command::new(self.binaries.join("xtask"));
-            xtask.args(["image", name, "--out"]).arg(out);
-            // Otherwise xtask would use this workspace instead of the release's.
-            xtask.env_remove("CARGO_MANIFEST_DIR");
-            run(xtask.current_dir(&self.source))?.ok()?;
+            let mut xtask = self.builder(self.binaries.join("xtask"));
+            run(xtask.args(["image", name, "--out"]).arg(out))?.ok()?;
         }
         Ok(())
     }

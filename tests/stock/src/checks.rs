@@ -1,5 +1,6 @@
 //! What the tests check on a host, by subject.
 
+pub mod apt;
 pub mod catalog;
 pub mod containers;
 pub mod data_disk;

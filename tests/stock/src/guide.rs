@@ -1,6 +1,7 @@
 //! Runs the commands of the install guide, taken from its text.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -69,10 +70,15 @@ pub fn install_package(host: &mut Host) -> Result<()> {
 
 /// Fills the cache of `cloudctl image build`, so that the host needs no network.
 pub fn seed_images(host: &mut Host) -> Result<()> {
+    seed(host, &paths::images(), &IMAGES)
+}
+
+/// The same with some entries of any directory.
+pub fn seed(host: &Host, directory: &Path, entries: &[&str]) -> Result<()> {
     let archive = host.scratch("images.tar");
     let mut tar = Command::new("tar");
-    tar.arg("-cSf").arg(&archive).arg("-C").arg(paths::images());
-    run(tar.args(IMAGES))
+    tar.arg("-cSf").arg(&archive).arg("-C").arg(directory);
+    run(tar.args(entries))
         .context("run `cargo xtask image micro` and `cargo xtask image micro-container`")?;
     host.upload(&archive, "images.tar")?;
     fs::remove_file(&archive)?;

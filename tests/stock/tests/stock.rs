@@ -1,8 +1,9 @@
 //! The scenarios: from the package to running guests, on stock Debian hosts.
 
 use anyhow::Result;
+use nube_release_tests::programs::Programs;
 use nube_stock_tests::checks::{
-    catalog, containers, data_disk, device, firewall, guests, hardening, init, join, moves,
+    apt, catalog, containers, data_disk, device, firewall, guests, hardening, init, join, moves,
     neighbor, power, proof, sleep, upkeep, uplink,
 };
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
@@ -203,6 +204,20 @@ fn debian_12_runs_on_luks_and_beside_apparmor() -> Result<()> {
         host,
         hardening::data_is_encrypted_and_returns_after_a_reboot,
     );
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock"]
+fn apt_installs_the_last_release_and_upgrades_it() -> Result<()> {
+    let release = Programs::release(apt::LAST_RELEASE)?;
+    let mut test = Scenario::start()?;
+    let host = &mut test.host("h1", Release::Debian12, ONLINE)?;
+    test.require("guide: apt", host, |host| apt::install(host, &release))?;
+    test.require("guide: the first instances", host, guide::first_instances)?;
+    test.check("changed package", host, apt::a_changed_package_is_refused);
+    test.check("upgrade", host, apt::the_upgrade_keeps_guests_running);
+    test.check("bill", host, guests::bill_is_exact);
     test.finish()
 }
 

@@ -324,7 +324,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         // Sees Nube only as an operator does: through the package and a shell.
         package: "nube-stock-tests",
-        may_know: &["nube-harness"],
+        may_know: &["nube-harness", "nube-release-tests"],
         must_not_reach: NO_REPLICA,
     },
     Crate {
