@@ -27,6 +27,10 @@ jobs:
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build the package
         run: cargo xtask deb --out package
+      - name: Check it against Debian's policy
+        run: |
+          apt-get install -qq --no-install-recommends lintian
+          lintian --allow-root --fail-on error,warning package/nube_*.deb
       - name: Write its checksum
         working-directory: package
         run: sha256sum nube_*.deb >SHA256SUMS

@@ -34,8 +34,6 @@ pub struct Args {
 /// Where the content of the package comes from.
 struct Sources {
     root: PathBuf,
-    /// Cargo's target directory. It may contain completions and manual pages.
-    target: PathBuf,
     programs: PathBuf,
     /// Whether to compress well, which takes longer. Only release packages do.
     small: bool,
@@ -54,9 +52,8 @@ pub fn run(args: &Args) -> Result<()> {
         programs: target.join(directory),
         small: args.profile == "release",
         root,
-        target,
     };
-    let out = args.out.clone().unwrap_or(sources.target.join("debian"));
+    let out = args.out.clone().unwrap_or(target.join("debian"));
     fs::create_dir_all(&out).with_context(|| format!("make `{}`", out.display()))?;
     let package = pack(&sources, &out)?;
     let report = inspect::inspect(&package)?;

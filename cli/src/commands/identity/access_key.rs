@@ -109,7 +109,13 @@ fn show(app: &App, response: CreateAccessKeyResponse, secret_file: Option<Reserv
             key.id
         )));
     }
-    let profile = app.locations()?.read()?;
+    let mut profile = app.locations()?.read()?;
+    // The configuration may still list a controller that was removed.
+    let client = app.client()?;
+    let present = Vec::from_iter(client.each().map(|(address, _)| address.to_owned()));
+    if !present.is_empty() {
+        profile.endpoints = present;
+    }
     let Some(secret_file) = secret_file else {
         return app.output.message(&response, |_| {
             let token = escape(&response.token);

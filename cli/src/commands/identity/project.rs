@@ -163,7 +163,16 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
         ttl_seconds: args.ttl.as_secs(),
         ..Default::default()
     };
-    let mut onboarded = client.call("onboard", request).await?;
+    let advise = |error: Error| {
+        match error.reason() {
+        "NAME_TAKEN" => error.hint(
+            "choose another name; `cloudctl access-key create --project PROJECT --principal USER` gives \
+             an existing tenant a new key",
+        ),
+        _ => error,
+    }
+    };
+    let mut onboarded = client.call("onboard", request).await.map_err(advise)?;
     let project = onboarded.project.clone().unwrap_or_default();
     if !args.endpoints.is_empty() {
         onboarded.controllers = args.endpoints;

@@ -35,6 +35,7 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
     checks.extend(data::host_checks(state));
     checks.extend(certificates(context, state));
     checks.extend(ca_rotation(state));
+    checks.extend(cut_off_hosts(state));
     checks.extend(upkeep::heartbeat(
         site::is_heartbeat_paused(state),
         heartbeat_error,
@@ -244,6 +245,16 @@ fn stored_data(state: &State) -> Vec<Check> {
         upkeep::cluster_backups(&convert::cluster::backup_schedule(state)),
     ];
     checks.into_iter().flatten().collect()
+}
+
+fn cut_off_hosts(state: &State) -> Option<Check> {
+    let rotation = ca::last(state)?;
+    // A host that has never joined has no certificate to lose.
+    let joined = state.hosts().filter(|host| host.facts.agent_epoch > 0);
+    let cut_off = joined.filter(|host| !host.reachable && rotation.has_cut_off(host));
+    upkeep::cut_off_hosts(&Vec::from_iter(
+        cut_off.map(|host| host.facts.name.as_str()),
+    ))
 }
 
 /// Reports a rotation of the CA that waits for the operator.

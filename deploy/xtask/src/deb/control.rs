@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
+/// Every Debian system has these, so a package must not name them.
+const ESSENTIAL: [&str; 2] = ["dpkg", "gzip"];
 
 /// Writes `DEBIAN` for the files in the staging directory.
 pub fn write(sources: &Sources, stage: &Path, version: &str, architecture: &str) -> Result<()> {
@@ -49,7 +51,7 @@ fn packages_of_a_host() -> String {
     let mut packages = Vec::new();
     for need in needs::all() {
         let is_wanted = matches!(need.needed_for, Use::Host | Use::Image | Use::System);
-        if is_wanted && !packages.contains(&need.package) {
+        if is_wanted && !ESSENTIAL.contains(&need.package) && !packages.contains(&need.package) {
             packages.push(need.package);
         }
     }

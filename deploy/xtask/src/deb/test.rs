@@ -11,7 +11,6 @@ fn sources(place: &Path) -> Sources {
     }
     Sources {
         root,
-        target: place.to_owned(),
         programs: place.join("bin"),
         small: false,
     }
@@ -22,25 +21,18 @@ fn sources(place: &Path) -> Sources {
 fn a_package_is_whole_and_the_same_sources_give_the_same_bytes() {
     let place = tempfile::tempdir().expect("a directory");
     let sources = sources(place.path());
-    for (path, text) in [
-        ("completions/cloudctl.bash", "complete cloudctl\n"),
-        ("man/cloudctl.1", ".TH CLOUDCTL 1\n"),
-        ("man/notes.txt", "not a page\n"),
-    ] {
-        let path = place.path().join(path);
-        fs::create_dir_all(path.parent().expect("a parent")).expect("made");
-        fs::write(path, text).expect("written");
-    }
     let mut packages = Vec::new();
     for out in ["one", "two"] {
         let out = place.path().join(out);
         fs::create_dir_all(&out).expect("made");
         let package = pack(&sources, &out).expect("packed");
         let report = inspect::inspect(&package).expect("sound");
-        for file in ["bash-completion/completions/cloudctl", "man1/cloudctl.1.gz"] {
+        for file in [
+            "bash-completion/completions/cloudctl",
+            "man1/cloud-agent.1.gz",
+        ] {
             assert!(report.contains(file), "{file} in {report}");
         }
-        assert!(!report.contains("notes.txt"), "{report}");
         assert_eq!(
             fs::read_dir(&out).expect("readable").count(),
             1,

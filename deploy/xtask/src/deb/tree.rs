@@ -42,25 +42,19 @@ const FILES: &[(&str, &str)] = &[
         "deploy/debian/needrestart.conf",
         "etc/needrestart/conf.d/nube.conf",
     ),
+    (
+        "deploy/debian/lintian-overrides",
+        "usr/share/lintian/overrides/nube",
+    ),
     ("SECURITY.md", "usr/share/doc/nube/SECURITY.md"),
     ("deploy/debian/copyright", "usr/share/doc/nube/copyright"),
 ];
 
-/// Files below the target directory that other commands make. They are included if they
-/// exist.
-const OPTIONAL: &[(&str, &str)] = &[
-    (
-        "completions/cloudctl.bash",
-        "usr/share/bash-completion/completions/cloudctl",
-    ),
-    (
-        "completions/_cloudctl",
-        "usr/share/zsh/vendor-completions/_cloudctl",
-    ),
-    (
-        "completions/cloudctl.fish",
-        "usr/share/fish/vendor_completions.d/cloudctl.fish",
-    ),
+/// Each shell, and the place of its completion script.
+const COMPLETIONS: &[(&str, &str)] = &[
+    ("bash", "usr/share/bash-completion/completions/cloudctl"),
+    ("zsh", "usr/share/zsh/vendor-completions/_cloudctl"),
+    ("fish", "usr/share/fish/vendor_completions.d/cloudctl.fish"),
 ];
 
 /// Copies all files except `DEBIAN` into the staging directory.
@@ -72,12 +66,7 @@ pub fn stage(sources: &Sources, stage: &Path, changelog: &str) -> Result<()> {
     for (from, to) in FILES {
         place(&sources.root.join(from), &stage.join(to), 0o644)?;
     }
-    for (from, to) in OPTIONAL {
-        let from = sources.target.join(from);
-        if from.exists() {
-            place(&from, &stage.join(to), 0o644)?;
-        }
-    }
+    completions(sources, stage)?;
     place_all(
         &sources.root.join("docs"),
         &stage.join("usr/share/doc/nube/docs"),
@@ -86,7 +75,7 @@ pub fn stage(sources: &Sources, stage: &Path, changelog: &str) -> Result<()> {
         &sources.root.join("proto/nube/v1"),
         &stage.join("usr/share/nube/proto/nube/v1"),
     )?;
-    manual_pages(&sources.target.join("man"), stage)?;
+    manual_pages(sources, stage)?;
     let path = stage.join("usr/share/doc/nube/changelog");
     fs::write(&path, changelog).with_context(|| format!("write `{}`", path.display()))?;
     compress(&path)?;
@@ -106,20 +95,34 @@ fn place_all(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-fn manual_pages(from: &Path, stage: &Path) -> Result<()> {
-    if !from.is_dir() {
-        return Ok(());
-    }
-    for entry in fs::read_dir(from).with_context(|| format!("read `{}`", from.display()))? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "1") {
-            let name = path.file_name().unwrap_or_default();
-            let to = stage.join("usr/share/man/man1").join(name);
-            place(&path, &to, 0o644)?;
-            compress(&to)?;
-        }
+fn completions(sources: &Sources, stage: &Path) -> Result<()> {
+    for (shell, to) in COMPLETIONS {
+        let mut cloudctl = Command::new(sources.programs.join("cloudctl"));
+        let script = tempfile::NamedTempFile::new()?;
+        fs::write(
+            &script,
+            process::capture_text(cloudctl.args(["completion", shell]))?,
+        )?;
+        place(script.path(), &stage.join(to), 0o644)?;
     }
     Ok(())
+}
+
+/// `cloudctl` writes its own pages, and those of the services are in the repository.
+fn manual_pages(sources: &Sources, stage: &Path) -> Result<()> {
+    let pages = stage.join("usr/share/man/man1");
+    for page in ["cloud-agent.1", "cloud-controller.1"] {
+        place(
+            &sources.root.join("deploy/debian").join(page),
+            &pages.join(page),
+            0o644,
+        )?;
+    }
+    let mut cloudctl = Command::new(sources.programs.join("cloudctl"));
+    process::capture(cloudctl.arg("man").arg(&pages))?;
+    let entries = fs::read_dir(&pages).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let entries = entries.with_context(|| format!("read `{}`", pages.display()))?;
+    entries.iter().try_for_each(|page| compress(&page.path()))
 }
 
 /// Copies a file and sets its mode, whatever the umask of the builder is.

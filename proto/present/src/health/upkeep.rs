@@ -15,6 +15,7 @@ const WEBHOOKS: &str = "webhooks";
 const HEARTBEAT: &str = "heartbeat";
 pub const CA_CERTIFICATE: &str = "cluster's CA";
 const CA_ROTATION: &str = "CA rotation";
+const CUT_OFF_HOSTS: &str = "cut-off hosts";
 pub const API_CERTIFICATE: &str = "API certificate";
 pub const WILDCARD_CERTIFICATE: &str = "names' certificate";
 const PUBLISHED_NAMES: &str = "published names";
@@ -23,7 +24,8 @@ const BACKGROUND_WORK: &str = "background work: ";
 const DISKS_OF: &str = "disks of ";
 const COPIES_ON: &str = "copies on ";
 /// The name of each check here begins with one of these.
-pub(super) const NAMES: [&str; 14] = [
+pub(super) const NAMES: [&str; 15] = [
+    CUT_OFF_HOSTS,
     CA_ROTATION,
     DISK_BACKUPS,
     DAMAGED_FILES,
@@ -110,6 +112,14 @@ pub fn ca_rotation(is_after_leak: bool) -> Check {
             todo,
         ),
     }
+}
+
+/// Fails if hosts have missed a rotation of the CA. They look lost, but must not be recovered.
+pub fn cut_off_hosts(hosts: &[&str]) -> Option<Check> {
+    let found = "their certificates are from a CA that was replaced";
+    let todo = "join them again, as `cloudctl cluster ca` says; they need no recovery";
+    let check = Check::fail(AREA, CUT_OFF_HOSTS, found, todo);
+    (!hosts.is_empty()).then(|| check.affecting(named(hosts.iter().copied())))
 }
 
 /// Warns of the cluster's webhooks with undelivered messages. `failing` has each name and last error.

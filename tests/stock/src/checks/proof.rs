@@ -45,25 +45,29 @@ pub fn passes(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// One node drops forwarded packets, the other drops WireGuard's, and the machine is overloaded.
+/// One node drops forwarded packets. The other drops WireGuard's, and has lost its default route.
 pub fn names_three_faults(host: &Host) -> Result<()> {
-    let namespace =
-        |index| format!("ip netns exec $(ip netns list | grep -o '^nube-[0-9a-f]*-{index}\\b')");
+    let [first, second] = [0, 1].map(|index| {
+        format!("ip netns exec $(ip netns list | grep -o '^nube-[0-9a-f]*-{index}\\b')")
+    });
     host.run(&format!(
-        "{} iptables -P FORWARD DROP
-         {} nft 'add table inet cut; add chain inet cut in {{ type filter hook input priority -10; }}; add rule inet cut in udp dport 61789 drop'
-         for number in 1 2 3; do systemd-run --unit busy-$number sha256sum /dev/zero; done",
-        namespace(0),
-        namespace(1)
+        "{first} iptables -P FORWARD DROP
+         {second} nft add table inet cut
+         {second} nft 'add chain inet cut in {{ type filter hook input priority -10; }}'
+         {second} nft add rule inet cut in udp dport 61789 drop
+         {second} ip route delete default"
     ))?;
-    let report = prove(host);
-    host.run("systemctl stop busy-1 busy-2 busy-3")?;
-    let report = report?;
+    host.wait_for("cloudctl node show node-1 | grep forward")?;
+    let report = prove(host)?;
     require(
         &report,
         "node-1: micro reaches the internet",
         "drops forwarded packets",
     )?;
-    require(&report, "other hosts", "61789/udp")?;
-    require(&report, "speed", "overloaded")
+    require(
+        &report,
+        "node-2: micro reaches the internet",
+        "routes of node-2",
+    )?;
+    require(&report, "other hosts", "61789/udp")
 }

@@ -239,5 +239,15 @@ fn routine_rotations_fail_no_call_and_restart_no_guest() -> Result<()> {
     let served = cloud.ssh("web", &["cat /run/nube/seed/user-data"])?;
     assert!(served.contains("planted"), "{served}");
     cloud.state_hash()?;
-    cloud.verify_bill()
+    cloud.verify_bill()?;
+
+    // A host that is cut off is not taken for a lost one.
+    cloud.process("node-2")?.kill()?;
+    ctl(cloud, "cluster rotate-ca")?;
+    ctl(cloud, "cluster rotate-ca --finish --force")?;
+    cloud.until("the status names the cause", || {
+        let status = cloud.try_ctl(&["status"])?.out;
+        ensure!(status.contains("cut-off hosts"), "{status}");
+        Ok(())
+    })
 }
