@@ -31,7 +31,7 @@ impl CredentialsFile {
         let name = path.display();
         let refuse = |why: &str| {
             Error::failed(format!("`{name}` is not a credentials file: {why}"))
-                .hint("an operator creates one with `cloudctl project onboard`")
+                .hint("an operator creates one with `cloudctl project onboard` or `access-key create --credentials`")
         };
         // The parser's full error would quote a line, which may hold the token.
         let mut file: Self = toml::from_str(&text).map_err(|error| refuse(error.message()))?;

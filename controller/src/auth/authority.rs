@@ -5,6 +5,7 @@
 //! ca.key.FINGERPRINT   a staged CA, which waits for its rotation to begin
 //! ca.key, ca.pem       the CA in use
 //! ca.key.previous      the one before it, until the rotation is finished
+//! ca.key.retired       the fingerprints of all earlier ones
 //! ```
 
 use std::io;
@@ -163,6 +164,36 @@ impl CaFiles {
         self.config.ca_key.with_added_extension("previous")
     }
 
+    fn retired_path(&self) -> PathBuf {
+        self.config.ca_key.with_added_extension("retired")
+    }
+
+    fn read_retired(&self) -> anyhow::Result<String> {
+        let path = self.retired_path();
+        match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            text => text.with_context(|| format!("reading {}", path.display())),
+        }
+    }
+
+    /// Keeps a CA from ever returning to use. The staged keys of abandoned rotations go too, because
+    /// whoever has stolen this CA's key has them.
+    fn retire(&self, old: &Issuer, successor: Fingerprint) -> anyhow::Result<()> {
+        let path = self.retired_path();
+        let retired = format!("{}{}\n", self.read_retired()?, old.fingerprint());
+        durable::replace(&path, retired.as_bytes(), PUBLIC)
+            .with_context(|| format!("writing {}", path.display()))?;
+        for entry in std::fs::read_dir(path.with_file_name("."))? {
+            let file = entry?.path();
+            let mut staged = [0; 32];
+            let digits = file.extension().unwrap_or_default().as_encoded_bytes();
+            if hex::decode_to_slice(digits, &mut staged).is_ok() && staged != *successor {
+                remove(&self.staged_path(staged.into()))?;
+            }
+        }
+        Ok(())
+    }
+
     fn read_bundle(&self, path: &Path) -> anyhow::Result<Option<Issuer>> {
         let read = || match std::fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -217,10 +248,12 @@ impl CaFiles {
             nube_tls::ca::is_same_cluster(new.ca_pem(), current.ca_pem()),
             "this CA was made for another cluster"
         );
-        match new.id() == current.id() {
-            true => Ok(()),
-            false => self.write(&self.staged_path(new.id()), new),
-        }
+        anyhow::ensure!(
+            new.id() != current.id() && !self.read_retired()?.contains(&new.fingerprint()),
+            "the cluster uses or has used this CA, so a thief may have its key; make a new one with \
+             `cloud-controller accept-ca --generate FILE`"
+        );
+        self.write(&self.staged_path(new.id()), new)
     }
 
     /// Makes the files agree with the rotation. It can be repeated after a crash at any step.
@@ -232,6 +265,7 @@ impl CaFiles {
             let Some(staged) = self.read_bundle(&staged_path)? else {
                 return Ok(());
             };
+            self.retire(&current, rotation.new_ca)?;
             self.write(&self.previous_path(), &current)?;
             current = staged.linked_to(&current, &self.config.cluster_id)?;
             self.write(&self.config.ca_key, &current)?;

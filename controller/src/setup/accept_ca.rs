@@ -15,7 +15,7 @@ use crate::config::Config;
 pub struct Args {
     /// The file with the new CA's key and certificate.
     pub file: PathBuf,
-    /// Create the file first, unless it exists. Use this on one controller only.
+    /// Create the file first. Use this on one controller only.
     #[arg(long)]
     pub generate: bool,
     /// `controller.toml` of this controller.
@@ -27,7 +27,12 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let config =
         Config::load(&args.config).with_context(|| format!("reading {}", args.config.display()))?;
     let name = args.file.display();
-    if args.generate && !args.file.exists() {
+    if args.generate {
+        anyhow::ensure!(
+            !args.file.exists(),
+            "{name} exists. If it is from an earlier leak, the thief may have it, so delete it. If you \
+             have just made it, leave out --generate"
+        );
         let bundle = Issuer::generate(&config.cluster_id)?.bundle();
         durable::replace(&std::path::absolute(&args.file)?, bundle.as_bytes(), SECRET)
             .with_context(|| format!("writing {name}"))?;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use nube_client::Client;
-use nube_client::error::{Error, Result};
-use nube_present::text::escape;
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::{escape, shell_word};
 use nube_present::view::View;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
@@ -16,6 +16,7 @@ use super::principal;
 use crate::commands::App;
 use crate::commands::identity::principal::args::{AccessKey as Verb, CreateAccessKey, KeyRole};
 use crate::config::Profile;
+use crate::config::credentials_file::CredentialsFile;
 use crate::files::Reserved;
 use crate::output::progress::warn;
 use crate::output::table::lines;
@@ -72,6 +73,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()> {
     // Reserve the file first, because the secret cannot be requested twice.
     let secret_file = args.save.map(Reserved::take).transpose()?;
+    let credentials_file = args.credentials.map(Reserved::take).transpose()?;
     let role = AccessRole::from(args.role);
     let request = CreateAccessKeyRequest {
         request_id: client.request_id(),
@@ -80,11 +82,39 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
         role: role as i32,
         ttl_seconds: args.ttl.as_secs(),
     };
-    show(
-        app,
-        client.call("create access key", request).await?,
-        secret_file,
-    )
+    let response: CreateAccessKeyResponse = client.call("create access key", request).await?;
+    match credentials_file {
+        Some(file) => save_credentials(app, response, file),
+        None => show(app, response, secret_file),
+    }
+}
+
+fn save_credentials(app: &App, response: CreateAccessKeyResponse, file: Reserved) -> Result<()> {
+    let key = new_key(&response)?;
+    let profile = present_profile(app)?;
+    let credentials = CredentialsFile {
+        ca: crate::files::read_text(&profile.ca)?,
+        endpoints: profile.endpoints,
+        project: key.project_name.clone(),
+        token: response.token,
+    };
+    let path = file.fill(credentials.text().context("the credentials")?.as_bytes())?;
+    let path = shell_word(&path.display().to_string());
+    let user = escape(&key.principal_name);
+    app.output.message(&key, |_| {
+        format!("send {path} to {user} privately, who then runs: cloudctl login {path}\n")
+    })
+}
+
+/// Returns the profile without the controllers that were removed since it was written.
+fn present_profile(app: &App) -> Result<Profile> {
+    let mut profile = app.locations()?.read()?;
+    let client = app.client()?;
+    let present = Vec::from_iter(client.each().map(|(address, _)| address.to_owned()));
+    if !present.is_empty() {
+        profile.endpoints = present;
+    }
+    Ok(profile)
 }
 
 impl From<KeyRole> for AccessRole {
@@ -98,8 +128,8 @@ impl From<KeyRole> for AccessRole {
     }
 }
 
-/// Prints the new key. Its secret goes to `secret_file` if there is one, and else to the output.
-fn show(app: &App, response: CreateAccessKeyResponse, secret_file: Option<Reserved>) -> Result<()> {
+/// Prints the response's warnings, and fails if it lacks the secret.
+fn new_key(response: &CreateAccessKeyResponse) -> Result<AccessKey> {
     response.warnings.iter().for_each(|warning| warn(warning));
     let key = response.access_key.clone().unwrap_or_default();
     if response.token.is_empty() {
@@ -109,13 +139,13 @@ fn show(app: &App, response: CreateAccessKeyResponse, secret_file: Option<Reserv
             key.id
         )));
     }
-    let mut profile = app.locations()?.read()?;
-    // The configuration may still list a controller that was removed.
-    let client = app.client()?;
-    let present = Vec::from_iter(client.each().map(|(address, _)| address.to_owned()));
-    if !present.is_empty() {
-        profile.endpoints = present;
-    }
+    Ok(key)
+}
+
+/// Prints the new key. Its secret goes to `secret_file` if there is one, and else to the output.
+fn show(app: &App, response: CreateAccessKeyResponse, secret_file: Option<Reserved>) -> Result<()> {
+    let key = new_key(&response)?;
+    let profile = present_profile(app)?;
     let Some(secret_file) = secret_file else {
         return app.output.message(&response, |_| {
             let token = escape(&response.token);

@@ -59,6 +59,9 @@ pub enum User {
     Reset {
         /// E-mail address, name or id.
         user: String,
+        /// The password was stolen: end it now, with the person's logins and access keys.
+        #[arg(long)]
+        lock: bool,
     },
     /// Turn off a person's one-time codes. Requires the cluster admin role.
     ResetCodes {
@@ -148,12 +151,18 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
             let answer = serde_json::json!({ "removed": user, "notes": notes });
             app.output.value(&answer, |_| lines.join("\n"))
         }
-        User::Reset { user } => {
+        User::Reset { user, lock } => {
             let request = CreateResetLinkRequest {
                 request_id,
                 principal: user,
+                lock,
             };
             let reset = client.call("reset", request).await?;
+            if lock && !reset.locked {
+                let text =
+                    "--lock: the controller runs an older release, and the password still works";
+                return Err(nube_client::error::Error::failed(text).hint("upgrade the controllers"));
+            }
             app.output
                 .message(&reset, |_| link(&reset.url, reset.expires_at_ms))
         }

@@ -166,8 +166,8 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
     let advise = |error: Error| {
         match error.reason() {
         "NAME_TAKEN" => error.hint(
-            "choose another name; `cloudctl access-key create --project PROJECT --principal USER` gives \
-             an existing tenant a new key",
+            "choose another name; `cloudctl access-key create --credentials FILE` gives an existing \
+             tenant a new file",
         ),
         _ => error,
     }

@@ -230,10 +230,10 @@ impl RotationService for Service {
         let members = keys::member_ids(&state);
         let new_ca = if is_after_leak {
             let new_ca = parse_fingerprint(&change.accepted_fingerprint)?;
-            let is_repeated = ca::last(&state)
+            let is_repeated = ca::unfinished(&state)
                 .is_some_and(|rotation| rotation.new_ca == new_ca && rotation.is_after_leak);
             if self.context.tls.authorities().now().current.id() == new_ca && !is_repeated {
-                let rule = "this is the CA in use; make a new one with `cloud-controller accept-ca --generate FILE`";
+                let rule = "this is the CA in use, so nothing was replaced; make a new one with `cloud-controller accept-ca --generate FILE`";
                 return Err(status::invalid("accepted_fingerprint", rule));
             }
             self.check_accepted(&members, new_ca).await?;

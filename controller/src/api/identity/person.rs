@@ -1,6 +1,6 @@
 //! The service for invitations and for an admin's help with a login.
 
-mod find;
+pub(super) mod find;
 mod remove;
 
 use nube_proto::v1;
@@ -170,10 +170,11 @@ impl PersonService for Service {
         let reset = |state: &State| {
             let id = find::password_user(state, &change.principal)?.id;
             check_console(&self.context, state)?;
-            Ok(Command::ChangePerson(
-                id,
-                ChangePerson::PrintReset(rand::random()),
-            ))
+            let reset = match change.lock {
+                true => ChangePerson::LockForReset(rand::random()),
+                false => ChangePerson::PrintReset(rand::random()),
+            };
+            Ok(Command::ChangePerson(id, reset))
         };
         let done = mutate(&self.context, &change, &permit, reset).await?;
         let state = &done.state;
@@ -181,11 +182,15 @@ impl PersonService for Service {
         let Outcome::Principal(id) = done.outcome else {
             return Err(used());
         };
-        let reset = state
-            .people
-            .get(&id)
-            .and_then(|person| person.open_reset(state))
-            .ok_or_else(used)?;
+        let person = state.people.get(&id).ok_or_else(used)?;
+        let reset = person.open_reset(state).ok_or_else(used)?;
+        let locked = person.password_sealed.is_none();
+        if !locked {
+            crate::api::warning::add(
+                "the present password and logins work until the link is used; if they were stolen, run \
+                 `cloudctl user reset --lock`",
+            );
+        }
         Ok(Response::new(v1::ResetLink {
             url: self.context.link(
                 state,
@@ -195,6 +200,7 @@ impl PersonService for Service {
                 },
             ),
             expires_at_ms: reset.expires_at.0,
+            locked,
         }))
     }
 

@@ -184,7 +184,7 @@ impl PrincipalService for Service {
     ) -> Reply<v1::DeletePrincipalResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
-            let id = resolve::principal(state, &change.principal)?.id;
+            let id = super::person::find::user(state, &change.principal, |_| true)?.id;
             Ok(Command::DeletePrincipal(id))
         };
         mutate(&self.context, &change, &permit, delete).await?;

@@ -182,6 +182,7 @@ fn has_fields_of_version_4(command: &Command) -> bool {
             )
         }
         Command::ChangePerson(_, ChangePerson::Credentials(new)) => new.generation.is_some(),
+        Command::ChangePerson(_, ChangePerson::LockForReset(_)) => true,
         Command::RegisterNode(facts) => facts.abilities.is_some(),
         Command::RecoverNode(recovery) => recovery.lacking.is_some(),
         Command::InspectNode(inspection) => inspection.copies.is_some(),

@@ -67,7 +67,7 @@ fn controller(answer: &Answer) -> Check {
         Ok(reply) => reply,
         Err(reason) => {
             let name = format!("controller {}", answer.address);
-            let todo = "start it, or check its log; `cloudctl up` starts this host's cluster";
+            let todo = "check its log, and start it with `systemctl start cloud-controller`, or in a trial cluster with `cloudctl up`";
             return Check::fail(AREA, name, reason.as_str(), todo);
         }
     };

@@ -88,6 +88,9 @@ fn people(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -
     let person = state.people.iter().choose(random);
     match (random.random_range(0..6), invitation, person) {
         (0, Some(invitation), _) => Command::CancelInvitation(invitation.spec.key),
+        (5, _, Some(person)) if random.random_bool(0.5) => {
+            Command::ChangePerson(person.id, ChangePerson::LockForReset(random.random()))
+        }
         (1..=2, _, Some(person)) => {
             Command::ChangePerson(person.id, ChangePerson::MailReset(random.random()))
         }

@@ -84,7 +84,7 @@ pub async fn run(app: &App, args: BackupSchedule) -> Result<()> {
     app.output.details(&schedule)
 }
 
-async fn get(client: &Client) -> Result<ClusterBackupSchedule> {
+pub(super) async fn get(client: &Client) -> Result<ClusterBackupSchedule> {
     client
         .call(
             "show the backup schedule",

@@ -1,6 +1,6 @@
 //! `cluster ca`, `cluster rotate-ca` and `cluster rotate-secret`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -185,6 +185,20 @@ async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Re
     })
 }
 
+/// Whoever could read such a file could also decrypt the backups beside it.
+async fn refuse_backup_target(client: &Client, file: &Path) -> Result<()> {
+    let target = super::backup_schedule::get(client).await?.target;
+    let real = |directory: &Path| std::fs::canonicalize(directory).ok();
+    let both = real(&file.with_file_name(".")).zip(real(Path::new(&target)));
+    match both.is_some_and(|(directory, target)| directory.starts_with(target)) {
+        true => Err(Error::usage(format!(
+            "FILE `{}`: it is in the target of the backups, which it opens; name another place",
+            file.display()
+        ))),
+        false => Ok(()),
+    }
+}
+
 pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
     let client = app.client()?;
     let name = args.file.display();
@@ -193,6 +207,7 @@ pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
             "FILE `-`: the secret has to be saved before it is used; name a file",
         ));
     }
+    refuse_backup_target(&client, &args.file).await?;
     if args.leaked {
         let loss = "all access keys, logins, one-time codes and generated SSH keys";
         crate::confirm::ask(args.confirm, loss, "revoke")?;
@@ -223,7 +238,7 @@ pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
     app.output.message(&rotated, |_| {
         let mut text = format!(
             "Generation {} of the cluster secret is in use since {}.\n\
-             Keep {name} away from the controllers: a restore needs it, and it opens older backups too.\n",
+             Keep {name} away from the controllers and the backups: a restore needs it, and it opens older backups too.\n",
             rotated.generation,
             time(rotated.since_ms)
         );

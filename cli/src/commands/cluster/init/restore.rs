@@ -26,7 +26,7 @@ pub async fn run(app: &App, args: &Init, source: &Source<'_>, name: &str) -> Res
     let has_cluster = PARTS.iter().any(|(_, name)| home(name).exists());
     if has_cluster && !args.replace {
         let error = Error::failed(format!("`{HOME}` has the files of a controller already"));
-        return Err(error.hint("--replace stops that controller, and moves its files aside"));
+        return Err(error.hint("--replace stops that controller and moves its files aside, also after an interrupted restore"));
     }
     let progress = Progress::new();
     let track = progress.track("restore");

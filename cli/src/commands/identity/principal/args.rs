@@ -133,6 +133,10 @@ pub struct CreateAccessKey {
     /// Save the secret to this new file, readable only by you, instead of printing it.
     #[arg(long, value_name = "FILE")]
     pub save: Option<PathBuf>,
+
+    /// Save a new file for `cloudctl login FILE` instead, as `project onboard` does.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["save", "cluster"])]
+    pub credentials: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

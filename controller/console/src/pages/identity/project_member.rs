@@ -263,6 +263,7 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
             let request = CreateResetLinkRequest {
                 request_id,
                 principal,
+                lock: false,
             };
             let reset = visit.client.call("reset", request).await?;
             return Ok(show_link(

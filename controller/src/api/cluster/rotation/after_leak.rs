@@ -70,8 +70,8 @@ pub fn steps(state: &State) -> Vec<String> {
 fn passwords(state: &State) -> Option<String> {
     let people = list(principal::addresses(state, None, AccessRole::Viewer))?;
     Some(format!(
-        "have everyone with a role in the cluster change their password and turn one-time codes on again, \
-         because the thief has the passwords' hashes: {people}"
+        "the thief has the hashes of all passwords, and one-time codes are off; run `cloudctl user reset \
+         --lock EMAIL` for everyone with a role in the cluster: {people}"
     ))
 }
 
@@ -84,8 +84,8 @@ fn new_keys(state: &State) -> Option<String> {
     let locked_out = state.projects.iter().filter(is_locked_out);
     let projects = list(locked_out.map(|project| project.name.to_string()).collect())?;
     Some(format!(
-        "give the projects without a login a key from `cloudctl access-key create --project PROJECT \
-         --principal NAME`, and the output of `cloudctl cluster ca --pem`: {projects}"
+        "give the projects without a login a file from `cloudctl access-key create --project PROJECT \
+         --principal NAME --role admin --credentials FILE`: {projects}"
     ))
 }
 

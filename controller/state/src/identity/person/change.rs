@@ -7,6 +7,8 @@ use nube_types::{PrincipalId, TimestampMs};
 use super::login::{Claims, confirm};
 use super::{Approval, Code, Person, Reset, Totp, after, find, refused};
 use crate::cluster::event::Note;
+use crate::cluster::version;
+use crate::identity::{access_key, invitation};
 use crate::site::mail::{self, Topic};
 use crate::{Kind, Outcome, Principal, Refusal, State};
 
@@ -60,6 +62,9 @@ pub enum ChangePerson {
     /// A cluster admin turns off the one-time codes of a person who has lost them.
     #[n(8)]
     ResetCodes,
+    /// Like `PrintReset`, but the password and what it has opened end at once.
+    #[n(9)]
+    LockForReset(#[n(0)] u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -90,7 +95,10 @@ pub(crate) fn change(
     match change {
         ChangePerson::LogOut(login) => person.logins.retain(|session| session.id != login),
         ChangePerson::Credentials(new) => replace_credentials(state, &mut person, new)?,
-        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) | ChangePerson::ResetCodes
+        ChangePerson::MailReset(_)
+        | ChangePerson::PrintReset(_)
+        | ChangePerson::ResetCodes
+        | ChangePerson::LockForReset(_)
             if person.identity.is_some() =>
         {
             let why = "logs in through the identity provider, and has no password here";
@@ -102,11 +110,12 @@ pub(crate) fn change(
                 person.password_sealed = None;
                 person.revision = state.index;
             }
-            person.reset = Some(Reset {
-                id: link,
-                expires_at: after(state, PRINTED_RESET_MS),
-                sent_at: TimestampMs(0),
-            });
+            person.reset = Some(printed_reset(state, link));
+        }
+        ChangePerson::LockForReset(link) => {
+            person.password_sealed = None;
+            end_password(state, &mut person);
+            person.reset = Some(printed_reset(state, link));
         }
         ChangePerson::ResetCodes => reset_codes(state, &mut person),
         ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
@@ -143,6 +152,24 @@ pub(crate) fn change(
     }
     state.people.put(person);
     Ok(Outcome::Principal(id))
+}
+
+fn printed_reset(state: &State, link: u64) -> Reset {
+    Reset {
+        id: link,
+        expires_at: after(state, PRINTED_RESET_MS),
+        sent_at: TimestampMs(0),
+    }
+}
+
+/// Ends all that a thief of the person's former password may have made with it.
+pub(super) fn end_password(state: &mut State, person: &mut Person) {
+    person.logins = Vec::new();
+    person.revision = state.index;
+    if version::current(state) >= version::V3 {
+        access_key::forget_principal(state, person.id);
+        invitation::close_sent_by(state, person.id, |_, _| true);
+    }
 }
 
 /// Changes the password or the one-time codes, and ends the person's other logins.
@@ -242,6 +269,7 @@ pub(crate) fn note(state: &State, id: PrincipalId, change: ChangePerson) -> Opti
     let action = match change {
         ChangePerson::Credentials(_) => "principal.credentials",
         ChangePerson::PrintReset(_) => "principal.reset",
+        ChangePerson::LockForReset(_) => "principal.lock",
         ChangePerson::ResetCodes => "principal.reset_codes",
         ChangePerson::Confirm => "principal.confirm",
         _ => return None,

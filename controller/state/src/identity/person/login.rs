@@ -177,13 +177,7 @@ fn authenticate(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
             person.verify(revision, code)?;
             person.password_sealed = Some(password_sealed);
             person.reset = None;
-            person.logins = Vec::new();
-            person.revision = state.index;
-            // A thief of the old password may have made access keys and invitations.
-            if crate::cluster::version::current(state) >= crate::cluster::version::V3 {
-                crate::identity::access_key::forget_principal(state, person.id);
-                invitation::close_sent_by(state, person.id, |_, _| true);
-            }
+            super::change::end_password(state, &mut person);
         }
         Proof::Provider(claims) => confirm(state, &mut person, claims)?,
         Proof::Terminal(code) => {

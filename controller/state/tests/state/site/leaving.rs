@@ -93,6 +93,16 @@ fn a_password_reset_ends_what_a_thief_may_have_made() {
 }
 
 #[test]
+fn a_lock_ends_the_password_and_its_keys_before_the_link_is_used() {
+    let mut cluster = with_keys(4);
+    let lock = change(ChangePerson::LockForReset(5));
+    assert_eq!(nube_state::cluster::version::needed(&lock), 4);
+    cluster.done(lock);
+    assert_eq!(keys(&cluster), [92]);
+    assert!(ann(&cluster).password_sealed.is_none() && ann(&cluster).logins.is_empty());
+}
+
+#[test]
 fn lost_codes_are_reset_and_the_person_is_notified() {
     let mut cluster = with_totp();
     cluster.done(fixture::raise_version(3));

@@ -303,6 +303,7 @@ async fn codes_work_once_and_outlast_a_reset(site: &Site) -> Result<()> {
     let asked = v1::CreateResetLinkRequest {
         request_id: request_id(),
         principal: site.id_of(&old).await?,
+        lock: false,
     };
     let mut people = PersonServiceClient::new(site.admin.clone());
     let link = token_of(&people.create_reset_link(asked).await?.into_inner().url)?;
@@ -313,6 +314,19 @@ async fn codes_work_once_and_outlast_a_reset(site: &Site) -> Result<()> {
     refused(site.accept(&link, PASSWORD, "").await, "LINK_INVALID");
     refused(site.log_in(email, PASSWORD, "").await, "UNAUTHENTICATED");
     refused(site.log_in(email, NEW_PASSWORD, "").await, "six digits");
+
+    let email = "robbed@example.com";
+    let stolen = site.join(email, "shop", AccessRole::Member).await?;
+    let locking = v1::CreateResetLinkRequest {
+        request_id: request_id(),
+        principal: email.to_owned(),
+        lock: true,
+    };
+    let link = token_of(&people.create_reset_link(locking).await?.into_inner().url)?;
+    refused(site.log_in(email, PASSWORD, "").await, "UNAUTHENTICATED");
+    refused(site.read(&stolen, "shop").await, "UNAUTHENTICATED");
+    let unlocked = site.accept(&link, NEW_PASSWORD, "").await?;
+    site.read(&unlocked, "shop").await?;
     Ok(())
 }
 

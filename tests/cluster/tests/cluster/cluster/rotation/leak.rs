@@ -70,6 +70,37 @@ fn commands_pass_the_stolen_controller(cloud: &Cloud, stolen: &Path) -> Result<(
     passed
 }
 
+/// After the next theft, neither the file of this leak nor the first CA may pass for a new CA.
+fn used_cas_are_refused(cloud: &Cloud, stolen: &Path) -> Result<()> {
+    let refusal = |more| {
+        format!(
+            "{:#}",
+            accept_ca(cloud, "controller-1", more).expect_err("it was used")
+        )
+    };
+    assert!(refusal(&["--generate"]).contains("from an earlier leak"));
+    assert!(refusal(&[]).contains("has used this CA"));
+    let first =
+        fs::read_to_string(stolen.join("ca.key"))? + &fs::read_to_string(stolen.join("ca.pem"))?;
+    fs::write(cloud.scratch().join("new-ca"), first)?;
+    assert!(refusal(&[]).contains("has used this CA"));
+    Ok(())
+}
+
+fn a_tenant_gets_a_new_file(cloud: &Cloud) -> Result<()> {
+    let [first, second] = ["first.toml", "second.toml"].map(|name| cloud.scratch().join(name));
+    let onboard =
+        |file: &Path| format!("project onboard shop --user alice --out {}", file.display());
+    ctl(cloud, &onboard(&first))?;
+    refused_for(cloud, &onboard(&second), 5, "--credentials")?;
+    let create = "access-key create --project shop --principal alice --role admin --credentials";
+    ctl(cloud, &format!("{create} {}", second.display()))?;
+    assert!(!fs::read_to_string(&second)?.contains(&format!(":{}", cloud.base_port() + 2)));
+    let mut login = clean_command(bin("cloudctl")?);
+    login.env("HOME", cloud.scratch().join("alice"));
+    run(login.arg("login").arg(second))?.ok().map(drop)
+}
+
 fn open_backups(cloud: &Cloud, target: &Path, secret: &Path) -> Result<String> {
     let [target, secret] = [target, secret].map(|path| path.display().to_string());
     cloud
@@ -144,6 +175,8 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
         old_ca
     );
     refused_for(cloud, "node add node-1", 1, "rotate-secret --leaked")?;
+    let beside_backups = format!("cluster rotate-secret {}/secret", target.display());
+    refused_for(cloud, &beside_backups, 2, "target of the backups")?;
     let secret = cloud.scratch().join("new.secret");
     let secret_name = secret.display().to_string();
     let rotate_secret = [
@@ -190,7 +223,10 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     )?;
     thief.is_refused("CA was replaced")?;
 
+    a_tenant_gets_a_new_file(cloud)?;
     commands_pass_the_stolen_controller(cloud, &stolen)?;
+    used_cas_are_refused(cloud, &stolen)?;
+    refused_for(cloud, &rotate_ca, 1, "nothing was replaced")?;
 
     // The generated key is revoked, and the imported one opens the guest that has kept running.
     assert_eq!(
