@@ -165,8 +165,10 @@ impl Roller<'_> {
             is_interrupted(machine) || (is_chosen && !self.record.done().contains(&machine.name))
         });
         machines.sort_by_key(|machine| !is_interrupted(machine));
-        for machine in machines.iter().filter(|machine| !is_interrupted(machine)) {
-            machine.check_start()?;
+        let waiting = || machines.iter().filter(|machine| !is_interrupted(machine));
+        // A host that is down comes first, because it may be why another cannot be emptied.
+        waiting().try_for_each(Machine::check_start)?;
+        for machine in waiting() {
             if machine.host.is_some() && !self.args.nube_only && !self.args.stay {
                 maintenance::check(self.client, &machine.name, self.args.cold).await?;
             }

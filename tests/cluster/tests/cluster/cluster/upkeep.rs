@@ -262,7 +262,7 @@ fn a_lack_of_room_stops_a_roll_and_a_backup_without_a_loss() -> Result<()> {
         "cluster roll --node node-1 -- touch {}/{{}}",
         cloud.scratch().display()
     );
-    refused_for(cloud, &roll, 1, "is not empty")?;
+    refused_for(cloud, &roll, 1, "cannot be emptied")?;
     ensure!(!rolled.exists(), "the command ran");
     assert_eq!(json(cloud, "show web")?["state"], "INSTANCE_STATE_RUNNING");
     ctl(cloud, "delete web --wait")?;
