@@ -177,7 +177,7 @@ impl CaFiles {
     }
 
     /// Keeps a CA from ever returning to use. The staged keys of abandoned rotations go too, because
-    /// whoever has stolen this CA's key has them.
+    /// a thief of this CA's key has them.
     fn retire(&self, old: &Issuer, successor: Fingerprint) -> anyhow::Result<()> {
         let path = self.retired_path();
         let retired = format!("{}{}\n", self.read_retired()?, old.fingerprint());

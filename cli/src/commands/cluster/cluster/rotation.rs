@@ -185,7 +185,7 @@ async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Re
     })
 }
 
-/// Whoever could read such a file could also decrypt the backups beside it.
+/// A reader of such a file could also decrypt the backups beside it.
 async fn refuse_backup_target(client: &Client, file: &Path) -> Result<()> {
     let target = super::backup_schedule::get(client).await?.target;
     let real = |directory: &Path| std::fs::canonicalize(directory).ok();
