@@ -158,11 +158,6 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
                 lock,
             };
             let reset = client.call("reset", request).await?;
-            if lock && !reset.locked {
-                let text =
-                    "--lock: the controller runs an older release, and the password still works";
-                return Err(nube_client::error::Error::failed(text).hint("upgrade the controllers"));
-            }
             app.output
                 .message(&reset, |_| link(&reset.url, reset.expires_at_ms))
         }

@@ -184,8 +184,7 @@ impl PersonService for Service {
         };
         let person = state.people.get(&id).ok_or_else(used)?;
         let reset = person.open_reset(state).ok_or_else(used)?;
-        let locked = person.password_sealed.is_none();
-        if !locked {
+        if person.password_sealed.is_some() {
             crate::api::warning::add(
                 "the present password and logins work until the link is used; if they were stolen, run \
                  `cloudctl user reset --lock`",
@@ -200,7 +199,6 @@ impl PersonService for Service {
                 },
             ),
             expires_at_ms: reset.expires_at.0,
-            locked,
         }))
     }
 

@@ -34,7 +34,7 @@ start_sink() {
 # A reboot ends this process, so it shows that the memory was kept.
 start_witness() {
     trap '' HUP
-    sleep 86399 </dev/null >/dev/null 2>&1 &
+    sleep 86399 >/dev/null 2>&1 &
     echo $! >witness
 }
 
