@@ -87,6 +87,17 @@ fn copy_difference(
     }
 }
 
+/// Compares an instance whose disk's file is gone with the state. It is no copy, but if the instance
+/// no longer exists, only a discard removes its directory.
+fn leftover_difference(state: &State, id: InstanceId) -> Option<DifferenceKind> {
+    match state.instances.get(&id) {
+        None => Some(DifferenceKind::Unknown),
+        Some(_) => {
+            adoption::is_deleted(state, Origin::Instance(id)).then_some(DifferenceKind::SpareCopy)
+        }
+    }
+}
+
 fn instances(inventory: &Inventory) -> impl Iterator<Item = (InstanceId, &HeldInstance)> {
     let instances = inventory.instances.iter();
     instances.filter_map(|instance| Some((instance.instance_id.parse().ok()?, instance)))
@@ -188,7 +199,10 @@ pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Differe
         let expected = loss::expected_on(state, node).chain(loss::missing_on(state, node));
         let missing = expected.filter(|disk| !on_any_host.contains(disk));
         let missing = missing.map(|disk| (disk, Some(DifferenceKind::Missing)));
-        for (disk, kind) in held.chain(missing) {
+        let leftovers = instances(inventory)
+            .filter(|(_, held)| held.lacks_disk)
+            .map(|(id, _)| (Origin::Instance(id), leftover_difference(state, id)));
+        for (disk, kind) in held.chain(missing).chain(leftovers) {
             if let Some(kind) = kind.filter(|_| !adoption::is_in_transit(state, node, disk)) {
                 let disk = Some(disk);
                 differences.insert(Difference { kind, node, disk });
