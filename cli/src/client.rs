@@ -51,7 +51,8 @@ pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> R
     .map(|client| client.on_warning(warn_once()).on_new_ca(note_cas))
 }
 
-/// The CAs that the last response has named. A command opens several clients.
+/// The fingerprints of the CAs that the last response has announced. They are global, because a
+/// command opens several clients.
 static ANNOUNCED_CAS: Mutex<Vec<[u8; 32]>> = Mutex::new(Vec::new());
 
 fn note_cas(header: &str) {

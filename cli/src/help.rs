@@ -170,7 +170,7 @@ mod test {
         }
     }
 
-    /// The releases up to 0.4.0 have 57 commands that are no group, and `help` is one more.
+    /// The number of top-level commands that are not groups must not grow.
     #[test]
     fn a_new_command_goes_under_a_resource() {
         let root = Cli::command();

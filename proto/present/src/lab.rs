@@ -128,13 +128,13 @@ impl View for LabServer {
             .map(|instance| &instance.user_data_detail);
         let remarks = failure
             .chain([&self.difference])
-            .filter_map(|remark| difference(&self.name, remark));
+            .filter_map(|remark| server_remark(&self.name, remark));
         Some(Vec::from_iter(remarks).join(". ")).filter(|text| !text.is_empty())
     }
 }
 
-fn difference(server: &str, difference: &str) -> Option<String> {
-    (!difference.is_empty()).then(|| format!("{server}: {difference}"))
+fn server_remark(server: &str, remark: &str) -> Option<String> {
+    (!remark.is_empty()).then(|| format!("{server}: {remark}"))
 }
 
 impl View for PlannedServer {
@@ -159,7 +159,7 @@ impl View for PlannedServer {
     }
 
     fn footnote(&self) -> Option<String> {
-        difference(&self.name, &self.difference)
+        server_remark(&self.name, &self.difference)
     }
 }
 

@@ -66,8 +66,9 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Returns the `fields` of a request that sets this whole quota. Without them, a 0 in some fields would
-/// mean the default. They are left out otherwise, because older clusters do not know them.
+/// Returns the `fields` for a request that changes a whole quota from `before` to `after`. They are
+/// needed only to lower a limit to 0 for which 0 would otherwise mean the default or no change.
+/// In other cases the list is empty, because older clusters do not know `fields`.
 pub fn fields_to_set(before: &nube_proto::v1::Quota, after: &nube_proto::v1::Quota) -> Vec<String> {
     let ambiguous = |quota: &nube_proto::v1::Quota| {
         [

@@ -67,14 +67,14 @@ pub fn timetable(timetable: &nube_proto::v1::Timetable) -> String {
     } else {
         ""
     };
-    let now = if timetable.open {
+    let next_change = if timetable.open {
         "running until"
     } else {
         "next start"
     };
     let (lessons, zone) = (&timetable.lessons, &timetable.time_zone);
     format!(
-        "{lessons} in {zone}{lead}{between}; {now} {}",
+        "{lessons} in {zone}{lead}{between}; {next_change} {}",
         time(timetable.until_ms)
     )
 }
@@ -93,11 +93,9 @@ pub(crate) fn describe(fields: Fields, instance: &Instance) -> Fields {
         return fields;
     };
     let policy = sleep.policy.clone().unwrap_or_default();
-    if instance
-        .room
-        .as_ref()
-        .is_some_and(|room| room.devices.is_some())
-    {
+    let room = instance.room.as_ref();
+    let has_device = room.is_some_and(|room| room.devices.is_some());
+    if has_device {
         let stop = policy
             .after_seconds
             .map(|seconds| format!("; it is stopped after {} idle", span(seconds)));

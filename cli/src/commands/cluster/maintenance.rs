@@ -88,7 +88,8 @@ pub async fn run(app: &App, client: &Client, args: Maintain) -> Result<()> {
         })
 }
 
-/// Fails if something cannot leave the host. A controller of 0.4.0 cannot tell.
+/// Fails if something cannot leave the host. It passes if the controller lacks this check, as those
+/// of 0.4.0 do.
 pub async fn check(client: &Client, host: &str, cold: bool) -> Result<()> {
     let request = CheckMaintenanceRequest {
         node: host.to_owned(),

@@ -20,14 +20,11 @@ pub async fn add(
     name: &str,
     ceiling: Option<NodeCeiling>,
 ) -> Result<()> {
-    let advise = |error: nube_client::error::Error| {
-        match (error.reason(), role) {
-        ("NAME_TAKEN", JoinRole::Agent) => error.hint(
-            "choose another name; to join that host again, first stop its agent, and wait until it is \
-             no longer ready",
-        ),
+    let name_taken_hint = "choose another name; to join that host again, first stop its agent, \
+                           and wait until it is no longer ready";
+    let advise = |error: nube_client::error::Error| match (error.reason(), role) {
+        ("NAME_TAKEN", JoinRole::Agent) => error.hint(name_taken_hint),
         _ => error,
-    }
     };
     let token = token(client, role, name, ceiling).await.map_err(advise)?;
     app.output.message(&token, |_| view(&token, role))

@@ -99,11 +99,11 @@ pub async fn run(app: &App, args: Roll) -> Result<()> {
         result = roller.roll_all() => result,
         never = claim.keep() => match never {},
     };
-    // Without a cluster, the release would only delay the error.
-    if !result
+    // If the cluster does not answer, releasing the claim would only delay the error.
+    let is_unavailable = result
         .as_ref()
-        .is_err_and(|error| error.exit() == Exit::Unavailable)
-    {
+        .is_err_and(|error| error.exit() == Exit::Unavailable);
+    if !is_unavailable {
         claim.release().await;
     }
     result?;
@@ -166,7 +166,7 @@ impl Roller<'_> {
         });
         machines.sort_by_key(|machine| !is_interrupted(machine));
         let waiting = || machines.iter().filter(|machine| !is_interrupted(machine));
-        // A host that is down comes first, because it may be why another cannot be emptied.
+        // A host that is down is reported first, because it may be why another cannot be emptied.
         waiting().try_for_each(Machine::check_start)?;
         for machine in waiting() {
             if machine.host.is_some() && !self.args.nube_only && !self.args.stay {

@@ -18,8 +18,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use nube_proto::v1::Node;
-use nube_proto::v1::{ListDifferencesResponse, NodeState};
+use nube_proto::v1::{ListDifferencesResponse, Node, NodeState};
 use serde::Deserialize;
 
 use self::args::{Sizes, Up};

@@ -23,9 +23,9 @@ use crate::confirm;
 use crate::output::progress::{Progress, warn};
 use crate::output::table;
 
-/// A launch may wait for its turn.
+/// One attempt may take this long, because the controller paces the launches of the servers.
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
-/// A sleep, a wake or a stop is waited for this long. It goes on afterwards.
+/// A command waits this long for a sleep, a wake, a stop or a deletion, which continues afterwards.
 const CHANGE_WAIT: Duration = Duration::from_secs(120);
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -49,16 +49,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 &format!("lab {} with its servers and their disks", lab.name),
                 &lab.name,
             )?;
-            let response = client
-                .call(
-                    "delete lab",
-                    DeleteLabRequest {
-                        request_id: request_id(),
-                        lab: lab.id.clone(),
-                    },
-                )
-                .await?;
-            // Their names and their quota are free only when they are gone.
+            let request = DeleteLabRequest {
+                request_id: request_id(),
+                lab: lab.id.clone(),
+            };
+            let response = client.call("delete lab", request).await?;
+            // The servers' names and quota are free only when the servers are gone.
             for (_, instance) in instances(&lab) {
                 let deleted = wait::until(&client, instance, InstanceState::Deleted, |_| ());
                 wait::limited(CHANGE_WAIT, instance.name.clone(), deleted).await?;
@@ -96,14 +92,10 @@ fn print_settings(app: &App, message: &LabSettings) -> Result<()> {
 }
 
 async fn get(client: &Client, lab: &str) -> Result<Lab> {
-    client
-        .call(
-            "show lab",
-            GetLabRequest {
-                lab: lab.to_owned(),
-            },
-        )
-        .await
+    let request = GetLabRequest {
+        lab: lab.to_owned(),
+    };
+    client.call("show lab", request).await
 }
 
 async fn control(client: &Client, Named { lab }: Named, action: LabAction) -> Result<Lab> {
@@ -126,14 +118,10 @@ async fn up(app: &App, client: &Client, args: Up) -> Result<()> {
     let mut spec = source::read(&args.path)?;
     spec.name = args.name.unwrap_or_default();
     spec.without_servers = args.without_servers;
-    let plan = client
-        .call(
-            "plan lab",
-            PlanLabRequest {
-                spec: Some(spec.clone()),
-            },
-        )
-        .await?;
+    let request = PlanLabRequest {
+        spec: Some(spec.clone()),
+    };
+    let plan = client.call("plan lab", request).await?;
     if args.dry_run || app.output.for_people() {
         app.output.message(&plan, |style| {
             format!(
@@ -155,12 +143,12 @@ async fn up(app: &App, client: &Client, args: Up) -> Result<()> {
         .slow(ATTEMPT_MAX)
         .call("bring lab up", request)
         .await?;
-    let new = plan
+    let new_servers = plan
         .servers
         .iter()
         .filter(|server| server.is_new)
         .map(|server| (server.name.as_str(), None));
-    let lab = until_started(client, &lab, &new.collect(), &args.wait).await?;
+    let lab = until_started(client, &lab, &new_servers.collect(), &args.wait).await?;
     let summary = nube_present::view::View::summary(&lab).text;
     app.output.line(
         &lab,
@@ -184,10 +172,10 @@ async fn reset(
         &format!("the disks of all servers of lab {}", before.name),
         &before.name,
     )?;
-    let mut earlier = BTreeMap::new();
+    let mut earlier_results = BTreeMap::new();
     for (name, instance) in instances(&before).filter(|_| !wait.no_wait) {
         // A log that cannot be read must not prevent the reset, which may be the repair.
-        earlier.insert(
+        earlier_results.insert(
             name,
             StartResult::last(client, instance)
                 .await
@@ -195,13 +183,13 @@ async fn reset(
         );
     }
     let lab = control(client, named, LabAction::Reset).await?;
-    let starting = instances(&lab).map(|(name, _)| (name, earlier.remove(name).flatten()));
+    let starting = instances(&lab).map(|(name, _)| (name, earlier_results.remove(name).flatten()));
     app.output
         .details(&until_started(client, &lab, &starting.collect(), wait).await?)
 }
 
-/// Waits for the named servers and their start scripts, and returns the lab as it is then. Each name has
-/// the last result from the server's earlier disk.
+/// Waits for the servers in `starting` and their start scripts, and returns the lab as it is then.
+/// `starting` maps each name to the script's result on the earlier disk, which must not count.
 async fn until_started(
     client: &Client,
     lab: &Lab,
@@ -229,17 +217,17 @@ async fn until_started(
             .map(|result| result.status),
             false => Some(0),
         };
-        let log = format!(
+        let log_hint = format!(
             "`cloudctl exec {} -- cat /var/log/startup.log` shows its output",
             instance.name
         );
         match status {
             Some(0) => track.done("ready"),
             Some(status) => warn(&format!(
-                "the start script of {name} ended with status {status}; {log}"
+                "the start script of {name} ended with status {status}; {log_hint}"
             )),
             None => warn(&format!(
-                "the start script of {name} has not ended yet; {log}"
+                "the start script of {name} has not ended yet; {log_hint}"
             )),
         }
         Ok::<_, nube_client::error::Error>(())

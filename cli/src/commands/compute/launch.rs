@@ -193,7 +193,6 @@ fn template(args: Template) -> Result<LaunchInstancesRequest> {
         segments: args.segments,
         without_way_out: args.no_way_out,
         cold: args.cold,
-
         behavior: args.behavior.message(),
         sleep_policy: args.sleep.message(),
         new_volumes: args

@@ -141,6 +141,7 @@ async fn change_template(app: &App, client: &Client, args: args::Template) -> Re
     }
 }
 
+/// Describes for a confirmation what a reset deletes, and when.
 fn reset_loss(children: &[Child], action: ChildAction) -> String {
     let when = match action {
         ChildAction::Reset if children.iter().any(|child| !child.lab_name.is_empty()) => {

@@ -163,14 +163,11 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
         ttl_seconds: args.ttl.as_secs(),
         ..Default::default()
     };
-    let advise = |error: Error| {
-        match error.reason() {
-        "NAME_TAKEN" => error.hint(
-            "choose another name; `cloudctl access-key create --credentials FILE` gives an existing \
-             tenant a new file",
-        ),
+    let name_taken_hint = "choose another name; `cloudctl access-key create --credentials FILE` \
+                           gives an existing tenant a new file";
+    let advise = |error: Error| match error.reason() {
+        "NAME_TAKEN" => error.hint(name_taken_hint),
         _ => error,
-    }
     };
     let mut onboarded = client.call("onboard", request).await.map_err(advise)?;
     let project = onboarded.project.clone().unwrap_or_default();
@@ -255,7 +252,8 @@ impl Flags {
 
     /// Merges the flags over the current quota. `None` if a required limit is in neither.
     fn merge_into(&self, current: Option<&Quota>) -> Option<Quota> {
-        // In the request that creates a project, 0 would mean the default for these.
+        // In the request that creates a project, 0 means the default for these limits, so a real 0
+        // needs a second request.
         let optional = [
             self.addresses,
             self.image_mib,

@@ -74,16 +74,11 @@ pub struct Cable {
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let request_id = client.request_id();
-    let set_cable = async |Cable {
-                               instance,
-                               interface,
-                           },
-                           segment: Option<String>,
-                           unplugged| {
+    let set_cable = async |cable: Cable, segment: Option<String>, unplugged| {
         let request = SetCableRequest {
             request_id: request_id.clone(),
-            instance,
-            interface,
+            instance: cable.instance,
+            interface: cable.interface,
             segment: segment.unwrap_or_default(),
             unplugged,
         };
@@ -115,18 +110,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Delete { segment } => {
             let text = format!("deleted segment {segment}");
-            app.output.line(
-                &client
-                    .call(
-                        "delete segment",
-                        DeleteSegmentRequest {
-                            request_id,
-                            segment,
-                        },
-                    )
-                    .await?,
-                &text,
-            )
+            let request = DeleteSegmentRequest {
+                request_id,
+                segment,
+            };
+            let response = client.call("delete segment", request).await?;
+            app.output.line(&response, &text)
         }
         Verb::Plug { cable, segment } => set_cable(cable, segment, false).await,
         Verb::Unplug(cable) => set_cable(cable, None, true).await,
@@ -152,6 +141,7 @@ async fn capture(
         return Err(Error::usage("a pcap file is not for a terminal")
             .hint("name a file with --out, or pipe it into a program"));
     }
+    // Only a file that the user has named may be overwritten.
     let mut options = std::fs::File::options();
     options
         .write(true)
@@ -161,15 +151,12 @@ async fn capture(
     let path = out.unwrap_or_else(|| format!("{instance}-{interface}.pcap").into());
     let shown = format!("`{}`", nube_present::text::escape(&path.to_string_lossy()));
 
-    let mut capture = Capture::open(
-        client,
-        CapturePacketsRequest {
-            instance,
-            interface,
-            seconds,
-        },
-    )
-    .await?;
+    let request = CapturePacketsRequest {
+        instance,
+        interface,
+        seconds,
+    };
+    let mut capture = Capture::open(client, request).await?;
     let mut file: Box<dyn Write + Send> = match is_piped {
         true => Box::new(std::io::stdout()),
         false => Box::new(options.open(&path).context(&shown)?),

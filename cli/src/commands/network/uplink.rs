@@ -135,6 +135,7 @@ pub struct MailSender {
 }
 
 impl MailSender {
+    /// Returns the project, or the `*` that means all projects in the API.
     fn text(self) -> String {
         self.sender.unwrap_or_else(|| "*".to_owned())
     }

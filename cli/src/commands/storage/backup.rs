@@ -92,7 +92,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         } => unprotected(app, &client, older_than, all_projects).await,
         Verb::Default { every, keep, none } => {
             let change = every.zip(keep).or(none.then_some((0, 0)));
-            default(app, &client, change).await
+            show_or_set_default(app, &client, change).await
         }
     }
 }
@@ -136,8 +136,9 @@ async fn unprotected(
     app.output.list(&response, &response.disks)
 }
 
-/// Shows the default schedule, after any change to its interval and its number of backups.
-async fn default(app: &App, client: &Client, change: Option<(u64, u32)>) -> Result<()> {
+/// Shows the default schedule, after any change. `change` has the interval in seconds and the number
+/// of backups to keep, and two zeros remove the schedule.
+async fn show_or_set_default(app: &App, client: &Client, change: Option<(u64, u32)>) -> Result<()> {
     let default = match change {
         Some((every_seconds, keep)) => {
             let request = SetDefaultBackupScheduleRequest {

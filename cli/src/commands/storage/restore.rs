@@ -158,7 +158,7 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
         return app.output.list(&plan, &plan.disks);
     }
     let name = &plan.node_name;
-    // The server refuses a host that answers, so there is nothing to confirm.
+    // The server refuses a host that answers and lacks no disk, so that case needs no confirmation.
     if plan.in_place {
         show_plan(&plan);
         warn(&format!(
@@ -187,7 +187,7 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
         !disk.instance_id.is_empty()
             && !operations.any(|operation| operation.resource_id == disk.instance_id)
     };
-    let mut is_incomplete = false;
+    let mut lacks_backup = false;
     for disk in recovery
         .disks
         .iter()
@@ -199,14 +199,14 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
             disk_name(disk),
             owner.trim_end_matches('/')
         ));
-        is_incomplete |= is_left_out(disk);
+        lacks_backup |= is_left_out(disk);
     }
     followed.map_err(|error| error.hint(format!("`cloudctl node recover {name}` continues")))?;
-    if !is_incomplete && recovery.disks.iter().any(is_left_out) {
+    if !lacks_backup && recovery.disks.iter().any(is_left_out) {
         let error = Error::failed("some instances were not restored, as the warnings above say");
         return Err(error.hint("run `cloudctl cluster differences`, and then this command again"));
     }
-    match is_incomplete {
+    match lacks_backup {
         true => Err(
             Error::failed("instances without a backup stay failed").hint(format!(
                 "`cloudctl node recover {name} --from-image` makes their disks from their images; one that has a \

@@ -66,11 +66,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.list(&response, &response.snapshots);
         }
         Verb::Show { snapshot } => {
-            let found = get(&client, &snapshot).await?;
-            if found.lab_snapshot == snapshot {
+            let shown = get(&client, &snapshot).await?;
+            // The name may be that of a lab's snapshot, for which the server returns one part.
+            if shown.lab_snapshot == snapshot {
                 return show_lab(app, &client, &snapshot).await;
             }
-            found
+            shown
         }
         Verb::Delete { snapshot } => return delete(app, &client, snapshot).await,
     };
@@ -116,16 +117,17 @@ async fn restore(
     let mut restored = Vec::new();
     if snapshot.lab_snapshot == request.snapshot {
         for part in parts(client, &request.snapshot).await?.snapshots {
-            let instance = GetInstanceRequest {
+            let lookup = GetInstanceRequest {
                 instance: part.instance_id,
                 ..Default::default()
             };
-            restored.push((client.call("show instance", instance).await?, part.memory));
+            restored.push((client.call("show instance", lookup).await?, part.memory));
         }
     } else {
         restored.push((first.clone(), snapshot.memory));
     }
     let mut text = String::new();
+    // JSON and YAML show only the instance that the restore has returned, in its latest state.
     let mut latest = first;
     for (mut instance, memory) in restored {
         if let Some(limit) = wait.filter(|_| instance.desired_state() == DesiredState::Running) {

@@ -30,10 +30,10 @@ impl From<&Problem> for Check {
 
 /// Returns whether a client that can list hosts, instances and the site repeats this check itself.
 fn is_repeated(name: &str) -> bool {
-    let mut leaders_own = upkeep::NAMES
+    let mut leader_only_prefixes = upkeep::NAMES
         .iter()
         .chain(&[super::load::LESSONS, "controller "]);
-    !leaders_own.any(|start| name.starts_with(start))
+    !leader_only_prefixes.any(|prefix| name.starts_with(prefix))
 }
 
 /// Adds the leader's problems to a client's checks. Of a check that both run, the client's result

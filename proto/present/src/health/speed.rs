@@ -25,8 +25,9 @@ impl Part {
         }
     }
 
-    /// A gap is large below this part of the host's speed. Each leaves room for the usual cost: BusyBox's
-    /// smaller MD5, a second file system, and WireGuard with two virtual cards.
+    /// Returns the share of the host's speed below which a guest counts as slow. The shares allow
+    /// for the usual overhead: BusyBox's slower MD5, a second file system, and WireGuard with two
+    /// virtual network cards.
     fn least_share(self) -> f64 {
         match self {
             Self::Cpu => 0.4,

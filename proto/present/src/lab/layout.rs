@@ -31,7 +31,7 @@ fn distances(nodes: usize, edges: &[(usize, usize)]) -> Vec<Vec<f64>> {
         neighbours[left].push(right);
         neighbours[right].push(left);
     }
-    let from = |start: usize| {
+    let steps_from = |start: usize| {
         let mut steps = vec![None; nodes];
         let mut queue = VecDeque::from([(start, 0_u32)]);
         while let Some((node, count)) = queue.pop_front() {
@@ -42,11 +42,11 @@ fn distances(nodes: usize, edges: &[(usize, usize)]) -> Vec<Vec<f64>> {
         }
         steps
     };
-    let steps = Vec::from_iter((0..nodes).map(from));
-    let apart = steps.iter().flatten().flatten().copied().fold(2, u32::max);
+    let steps = Vec::from_iter((0..nodes).map(steps_from));
+    let longest_path = steps.iter().flatten().flatten().copied().fold(2, u32::max);
     let filled = |row: &Vec<Option<u32>>| {
         row.iter()
-            .map(|count| f64::from(count.unwrap_or(apart)))
+            .map(|count| f64::from(count.unwrap_or(longest_path)))
             .collect()
     };
     steps.iter().map(filled).collect()

@@ -77,7 +77,7 @@ pub fn svg(lab: &Lab, links: &Links<'_>) -> String {
         ));
     }
     for (name, node) in segments {
-        let shape = area(places[node], name, SEGMENT_SIZE_MIN)
+        let shape = text_box(places[node], name, SEGMENT_SIZE_MIN)
             .set("class", "segment")
             .set("rx", 11);
         picture = picture.add(
@@ -138,7 +138,7 @@ fn machine(link: Anchor, (x, y): Point, server: &LabServer) -> Anchor {
             server.name, state.text
         ))))
         .add(
-            area((x, y), &server.name, SERVER_SIZE_MIN)
+            text_box((x, y), &server.name, SERVER_SIZE_MIN)
                 .set("class", "box")
                 .set("rx", 6),
         )
@@ -147,7 +147,7 @@ fn machine(link: Anchor, (x, y): Point, server: &LabServer) -> Anchor {
 }
 
 /// Returns a rectangle around a point, with room for the text.
-fn area((x, y): Point, text: &str, (width_min, height): Point) -> Rectangle {
+fn text_box((x, y): Point, text: &str, (width_min, height): Point) -> Rectangle {
     let width = (CHARACTER_WIDTH * (text.len() + 2) as f64).max(width_min);
     Rectangle::new()
         .set("x", x - width / 2.0)

@@ -1,4 +1,4 @@
-//! `cluster renew-certificate` and `cluster revoke-certificates`, and what any command renews.
+//! `cluster renew-certificate` and `cluster revoke-certificates`, and the automatic renewals.
 
 use std::path::Path;
 use std::process::Command;
@@ -94,7 +94,9 @@ fn files(global: &Global) -> Result<Option<Files>> {
         }))
 }
 
-fn hurried(global: &Global) -> Global {
+/// Returns the options for a renewal that the user has not asked for. It gives up early, and must
+/// not use the command's request id.
+fn renewal_options(global: &Global) -> Global {
     Global {
         timeout: Some(RENEWAL_MAX),
         request_id: None,
@@ -104,7 +106,7 @@ fn hurried(global: &Global) -> Global {
 
 /// Takes the cluster's new CA and a certificate from it, if a response to the command has announced one.
 pub async fn follow_ca(global: &Global) {
-    if let Err(error) = take_announced_ca(&hurried(global)).await {
+    if let Err(error) = take_announced_ca(&renewal_options(global)).await {
         let cause = error.lines().next().unwrap_or_default();
         warn(&format!(
             "the cluster has a new CA, which was not stored: {cause}"
@@ -130,8 +132,8 @@ async fn take_announced_ca(global: &Global) -> Result<()> {
     let Some(certificate) = &profile.cert else {
         return Ok(());
     };
-    let own = ca::certificates(&read_text(certificate)?);
-    let is_signer = |ca: &_| own.first().is_some_and(|own| has_signed(ca, own));
+    let own_chain = ca::certificates(&read_text(certificate)?);
+    let is_signer = |ca: &_| own_chain.first().is_some_and(|leaf| has_signed(ca, leaf));
     let mut cas = ca::certificates(&trusted).into_iter();
     match cas.any(|known| ca::fingerprint(&known) == *newest && is_signer(&known)) {
         true => Ok(()),
@@ -163,7 +165,7 @@ pub async fn renew_if_due(global: &Global) {
     drop(lock);
     let now_s = now_ms() / 1_000;
     let renewed = if life.is_valid(now_s) && life.is_due(now_s, 0.0) {
-        replace(&hurried(global)).await.map(drop)
+        replace(&renewal_options(global)).await.map(drop)
     } else if now_s >= life.expires_s && dir == Path::new(HOME).join("pki") {
         certify_on_controller()
     } else {

@@ -149,12 +149,12 @@ async fn follow(client: &Client) -> Result<Ca> {
     let progress = Progress::new();
     let track = progress.track("CA");
     let mut waiter = Waiter::new(FOLLOW_MAX);
-    let mut fewest = usize::MAX;
+    let mut fewest_left = usize::MAX;
     loop {
         let ca = get(client).await?;
         let left = ca.dependents.len();
-        if left < fewest {
-            fewest = left;
+        if left < fewest_left {
+            fewest_left = left;
             waiter = Waiter::new(FOLLOW_MAX);
             track.doing(&format!("{} to go", plural(left, "machine")));
         }
@@ -172,8 +172,8 @@ async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Re
         accepted_fingerprint: fingerprint,
     };
     let begun = client.call("rotate the CA", request).await?;
-    // A certificate that is issued before the change would end with this client's. The refusal of this
-    // one is the sign that the controllers have changed.
+    // An operator certificate that is issued before the controllers have changed would become
+    // invalid too, so wait for the change. It shows in their refusal of this client's certificate.
     let mut waiter = Waiter::new(FOLLOW_MAX);
     let is_changing = |ca: Ca| ca.stage() == CaStage::Controllers;
     while get(client).await.is_ok_and(is_changing) && waiter.again().await {}
@@ -185,12 +185,13 @@ async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Re
     })
 }
 
-/// A reader of such a file could also decrypt the backups beside it.
+/// Refuses a file in the backups' directory, where anyone who can read the backups would also find
+/// the secret that decrypts them.
 async fn refuse_backup_target(client: &Client, file: &Path) -> Result<()> {
     let target = super::backup_schedule::get(client).await?.target;
-    let real = |directory: &Path| std::fs::canonicalize(directory).ok();
-    let both = real(&file.with_file_name(".")).zip(real(Path::new(&target)));
-    match both.is_some_and(|(directory, target)| directory.starts_with(target)) {
+    let canonical = |directory: &Path| std::fs::canonicalize(directory).ok();
+    let paths = canonical(&file.with_file_name(".")).zip(canonical(Path::new(&target)));
+    match paths.is_some_and(|(directory, target)| directory.starts_with(target)) {
         true => Err(Error::usage(format!(
             "FILE `{}`: it is in the target of the backups, which it opens; name another place",
             file.display()

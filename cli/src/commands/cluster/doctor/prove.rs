@@ -154,12 +154,12 @@ impl Proof<'_> {
         let (hosts, failures): (Vec<Host>, Vec<Option<Check>>) = started.into_iter().unzip();
         checks.extend(failures.into_iter().flatten());
 
-        // Nothing else of the proof runs beside a measurement.
+        // The speed is measured first and alone, so that other guests do not distort it.
         checks.extend(speed::check(self, client, &hosts).await);
         let per_host = (0..hosts.len()).map(|index| self.try_images(&hosts, index, &images));
         let mut per_host = futures::stream::iter(per_host).buffered(HOSTS_AT_ONCE);
-        while let Some(tried) = per_host.next().await {
-            checks.extend(tried);
+        while let Some(host_checks) = per_host.next().await {
+            checks.extend(host_checks);
         }
         Ok(())
     }
@@ -181,7 +181,7 @@ impl Proof<'_> {
         let check = started
             .as_ref()
             .err()
-            .map(|error| journey::unstarted(name, error));
+            .map(|error| journey::warning_or_failure(name, error));
         let anchor = started.ok();
         (Host { node, anchor }, check)
     }

@@ -115,8 +115,8 @@ fn own_host(args: &Init, backup: &Summary, name: &str) -> Result<Option<String>>
     let name = joined_as.unwrap_or_else(|| name.to_owned());
     let is_known = backup.nodes.contains(&name);
     match &args.name {
-        Some(asked) if *asked != name => Err(Error::usage(format!(
-            "--name {asked}: this machine has joined as `{name}`"
+        Some(requested) if *requested != name => Err(Error::usage(format!(
+            "--name {requested}: this machine has joined as `{name}`"
         ))
         .hint("leave out --name")),
         Some(_) if !is_known => Err(Error::usage(format!(

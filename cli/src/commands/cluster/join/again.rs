@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nube_client::error::{Context, Error, Result};
 use nube_os::durable::{PUBLIC, SECRET, replace};
+use nube_os::process::quietly;
 use nube_proto::v1::JoinResponse;
 use serde::Deserialize;
 use toml::{Spanned, Value};
@@ -15,7 +16,6 @@ use super::{Token, enroll};
 use crate::commands::App;
 use crate::commands::cluster::up::layout::binary;
 use crate::output::progress::warn;
-use nube_os::process::quietly;
 
 /// The new identity is written here first, so that a refused token changes nothing.
 const STAGING: &str = "joining";

@@ -1,4 +1,5 @@
-//! The cluster's claim that keeps a roll from another machine out.
+//! A roll claims the cluster, so that no roll from another machine runs at the same time. Two at
+//! once could take a majority of the controllers down.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use crate::output::progress::warn;
 
 /// The claim outlasts several missed renewals.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
+/// Claims exist from this cluster version on.
 const FIRST_CLUSTER_VERSION: u32 = 4;
 
 #[derive(Clone, Copy)]

@@ -42,7 +42,7 @@ pub struct Record {
     content: Content,
     /// The number under which this directory's rolls claim the cluster.
     pub roll: u64,
-    /// The lock keeps a second roll out that has the same number.
+    /// The lock keeps out a second roll from this directory, which would share the claim.
     _lock: File,
 }
 

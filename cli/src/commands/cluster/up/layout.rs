@@ -131,7 +131,7 @@ impl LocalCluster {
             }
         }
         names.retain(|name| !dir.join(name).join(REMOVED).exists());
-        // The directory of a removed controller may be deleted.
+        // Once the cluster is set up, a missing directory is that of a removed controller.
         let is_present = |name: &String| dir.join(name).exists();
         if dir.join("pki").exists() && names.iter().any(is_present) {
             names.retain(is_present);
@@ -140,7 +140,7 @@ impl LocalCluster {
         names
     }
 
-    /// Marks the directory of a stopped controller as a running one marks its own.
+    /// Marks the directory of a removed controller that is stopped. A running one does that itself.
     pub fn mark_removed(&self, dir: &Path, member: u64) -> Result<()> {
         for name in self.controller_names(dir) {
             let home = dir.join(name);

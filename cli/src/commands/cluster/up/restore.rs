@@ -77,7 +77,7 @@ fn end_replaced_identity(config: &Path, old_text: &str) -> Result<()> {
     if read_text_if_there(config)?.is_none_or(|text| id(&text) == id(old_text)) {
         return Ok(());
     }
-    // Its paths are relative to its directory.
+    // The old settings go beside the new ones, because their paths are relative to that directory.
     let old_config = config.with_extension("before-restore");
     let what = format!("`{}`", old_config.display());
     std::fs::write(&old_config, old_text).context(&what)?;

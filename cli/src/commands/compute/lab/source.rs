@@ -13,7 +13,7 @@ use crate::files;
 
 const CONF: &str = "lab.conf";
 const MODE_EXECUTABLE: u32 = 0o100;
-/// A link to a folder above it would lead on for ever.
+/// This limit ends the recursion through a link that leads to one of its own parent folders.
 const DEPTH_MAX: usize = 32;
 
 pub fn read(path: &Path) -> Result<LabSpec> {
@@ -87,8 +87,10 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 struct Folder {
+    /// The canonical path of the lab's folder. No link may lead out of it.
     top: PathBuf,
     files: Vec<LabFile>,
+    /// The total size of `files`.
     bytes: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Waits for resets that first save the present disk. A script can then rely on the new disk, as it
-//! could before resets kept anything.
+//! Waits for resets that first save the present disk. A script can then rely on the new disk as soon
+//! as the command returns.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 const POLL: Duration = Duration::from_millis(300);
 
-/// Several waits share one list of the class.
+/// Lets concurrent waits share one list of the class's children, so that each need not fetch it.
 pub struct Watcher<'a> {
     client: &'a Client,
     /// The children, and the time at which they were asked for.
@@ -25,7 +25,7 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns the child as it was after this time, unless it is gone.
+    /// Returns the child from a list that was requested after `after`, or `None` if it is gone.
     async fn read(&self, child: &Child, after: Instant) -> Result<Option<Child>> {
         let mut last = self.last.lock().await;
         if last.as_ref().is_none_or(|(asked_at, _)| *asked_at < after) {
@@ -40,18 +40,18 @@ impl<'a> Watcher<'a> {
             .cloned())
     }
 
-    /// The backup's own deadline ends the wait.
+    /// Waits until the child's reset has ended. It needs no time limit, because the backup has one.
     pub async fn until_done(&self, child: &Child) -> Result<()> {
         loop {
             let before_pause = Instant::now();
             tokio::time::sleep(POLL).await;
             match self.read(child, before_pause).await? {
-                Some(now) if now.resetting => {}
-                Some(now) if now.reset_problem.is_empty() => return Ok(()),
-                Some(now) => {
+                Some(current) if current.resetting => {}
+                Some(current) if current.reset_problem.is_empty() => return Ok(()),
+                Some(current) => {
                     let error = Error::failed(format!(
                         "the server is unchanged, because {}",
-                        now.reset_problem
+                        current.reset_problem
                     ));
                     return Err(
                         error.hint("try again, or reset it with --discard, which keeps nothing")

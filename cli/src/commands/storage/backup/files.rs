@@ -48,7 +48,8 @@ pub async fn download(app: &App, client: &Client, place: Place, to: Option<PathB
     };
     let listing = backup::files(client, request).await?;
     if let ([source], false) = (listing.files.as_slice(), listing.is_folder) {
-        // The file was private while it was incomplete. Nobody else may change or run it as its owner.
+        // The file was private while it was incomplete. It now gets its original mode, without the
+        // set-ID bits and without write access for others.
         let mode = std::fs::Permissions::from_mode(source.mode & 0o755);
         saved
             .file
@@ -98,7 +99,7 @@ pub async fn save(mut download: Download, to: Option<PathBuf>) -> Result<Option<
     let mut file = file.map_err(|error| error.hint("name a file that does not exist with --to"))?;
     let received = receive(&mut download, |data| file.write_all(data).context(&shown)).await;
     if received.is_err() {
-        // A part of the file must not pass for all of it.
+        // An incomplete file must not be mistaken for the whole.
         std::fs::remove_file(&path).context(&shown)?;
     }
     Ok(Some(Saved {

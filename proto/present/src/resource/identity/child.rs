@@ -26,9 +26,8 @@ pub fn parse_future(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, Str
             .checked_mul(1000)
             .and_then(|span_ms| now_ms.checked_add(span_ms)),
         None if text.eq_ignore_ascii_case("now") => Some(now_ms),
-        None => {
-            instant(text, now_ms, zone).map(|time| time.as_millisecond().try_into().unwrap_or(0))
-        }
+        None => parse_timestamp(text, now_ms, zone)
+            .map(|time| time.as_millisecond().try_into().unwrap_or(0)),
     };
     match time_ms {
         Some(time_ms) if time_ms > now_ms => Ok(time_ms),
@@ -42,9 +41,10 @@ pub fn parse_past(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, Strin
     let text = text.trim();
     let time_ms = match parse_span(&text.to_ascii_lowercase().replace(' ', "")) {
         Some(seconds) => now_ms.checked_sub(seconds.saturating_mul(1000)),
-        // A date alone would mean the end of its day.
+        // A date alone is refused, because it would be read as the end of its day.
         None if !text.contains(':') => None,
-        None => instant(text, now_ms, zone).and_then(|time| time.as_millisecond().try_into().ok()),
+        None => parse_timestamp(text, now_ms, zone)
+            .and_then(|time| time.as_millisecond().try_into().ok()),
     };
     let rule = "give a past time such as 9:30 or '2027-02-01 09:30', or a duration such as 3h";
     time_ms
@@ -52,7 +52,8 @@ pub fn parse_past(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, Strin
         .ok_or_else(|| rule.to_owned())
 }
 
-fn instant(text: &str, now_ms: u64, zone: &TimeZone) -> Option<Timestamp> {
+/// Reads a time with an offset, or else a time of day, a date with a time, or a date in `zone`.
+fn parse_timestamp(text: &str, now_ms: u64, zone: &TimeZone) -> Option<Timestamp> {
     if let Ok(with_offset) = text.parse() {
         return Some(with_offset);
     }
@@ -168,7 +169,7 @@ pub fn remark(child: &Child) -> String {
     }
 }
 
-/// Returns a dash for an assistant, who is not told the amount.
+/// Returns the amount, or a dash for an assistant, whose response has no currency and no amounts.
 fn spent(nanos: i64, currency: &str) -> Value {
     match currency {
         "" => "-".into(),

@@ -12,6 +12,7 @@ pub const EXAM_LIMITS: &str = "An exam does not control the students' own comput
     other websites, and paste into the terminal. They also keep their files, backups and teammates, \
     and can launch images that they can see.";
 
+/// An exam with more students than this shows their number instead of their names.
 const NAMED_MAX: usize = 3;
 
 /// Reads the lead time of a timetable.

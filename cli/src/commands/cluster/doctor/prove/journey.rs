@@ -1,4 +1,5 @@
-//! Takes one guest through a server's life, and stops at the first step that the later ones need.
+//! Takes one guest through a server's life. Only a failed boot or login ends that early, because
+//! all later steps need them.
 
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
@@ -17,7 +18,7 @@ pub struct Journey<'a> {
     pub proof: &'a Proof<'a>,
     pub image: &'a Image,
     pub home: &'a Host,
-    /// The host that the guest talks and moves to.
+    /// The host that the guest connects to and then moves to, if there is a suitable one.
     pub next: Option<&'a Host>,
 }
 
@@ -44,8 +45,8 @@ impl Step<'_> {
     }
 }
 
-/// A full host is no fault of a cluster in use.
-pub fn unstarted(name: String, error: &Error) -> Check {
+/// Turns an error into a check. A full host is only a warning, since a cluster in use may have one.
+pub fn warning_or_failure(name: String, error: &Error) -> Check {
     match error.exit() {
         Exit::NoCapacity => {
             let found = format!("not tried: {}", first_line(error));
@@ -74,7 +75,7 @@ impl Journey<'_> {
             Ok(guest) => guest,
             Err(error) => {
                 track.done("failed");
-                return vec![unstarted(name, &error)];
+                return vec![warning_or_failure(name, &error)];
             }
         };
         let steps = [
@@ -91,7 +92,10 @@ impl Journey<'_> {
             track.doing(&step.words());
             match self.take(step, &guest).await {
                 Ok(()) => passed.push(step.words()),
-                Err(error) => checks.push(unstarted(format!("{name} {}", step.words()), &error)),
+                Err(error) => checks.push(warning_or_failure(
+                    format!("{name} {}", step.words()),
+                    &error,
+                )),
             }
             if matches!(step, Step::Login) && !checks.is_empty() {
                 break;
@@ -200,8 +204,9 @@ impl Journey<'_> {
         }
     }
 
+    /// Calls a test of `guest.sh`, and reports `loss` if the test fails.
     async fn require(&self, guest: &Instance, call: &[&str], loss: &str) -> Result<()> {
-        // A failed login must not pass for a loss.
+        // A failed login must not be reported as lost memory or data.
         self.proof.project.in_guest(guest, &["true"]).await?;
         let result = self.proof.project.in_guest(guest, call).await;
         result.map_err(|_| {

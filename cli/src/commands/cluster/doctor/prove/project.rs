@@ -25,7 +25,7 @@ const BUILTIN_IMAGES: [&str; 2] = ["micro", "micro-container"];
 /// The guests of a proof that was killed delete themselves after this time, and the next proof then
 /// deletes its project.
 const LIFE_HOURS: u64 = 12;
-/// An image is fetched from its vendor within this time.
+/// The slowest command fetches an image from its vendor, which may take this long.
 const COMMAND_MAX: Duration = Duration::from_secs(3600);
 /// A vendor's image needs minutes for its first boot under emulation.
 const WAIT_SECONDS: &str = "900";
@@ -53,11 +53,12 @@ pub struct Project {
     pub name: String,
     /// A client in the caller's own project.
     caller: Client,
+    /// A client in the proof's project.
     client: Client,
-    /// They select the cluster.
-    flags: [OsString; 2],
-    /// It holds the private SSH key.
-    directory: TempDir,
+    /// The flags that make another `cloudctl` process select the same cluster.
+    cluster_flags: [OsString; 2],
+    /// This directory holds the private SSH key.
+    key_directory: TempDir,
 }
 
 impl Project {
@@ -66,8 +67,8 @@ impl Project {
         let project = Self {
             client: caller.in_project(Some(&name))?,
             caller: caller.clone(),
-            flags: app.locations()?.flags(),
-            directory: tempfile::tempdir().context("a temporary directory")?,
+            cluster_flags: app.locations()?.flags(),
+            key_directory: tempfile::tempdir().context("a temporary directory")?,
             name,
         };
         let request = CreateProjectRequest {
@@ -93,7 +94,7 @@ impl Project {
         };
         let key = self.client.call("generate ssh key", request).await?;
         files::write_private(
-            &self.directory.path().join("key"),
+            &self.key_directory.path().join("key"),
             key.private_key.as_bytes(),
         )
     }
@@ -150,7 +151,7 @@ impl Project {
         let program = std::env::current_exe().context("this program's path")?;
         let mut command = tokio::process::Command::new(program);
         command
-            .args(&self.flags)
+            .args(&self.cluster_flags)
             .args(["--project", &self.name])
             .args(arguments);
         command
@@ -231,7 +232,7 @@ impl Project {
             .into_iter()
             .chain(arguments.iter().copied());
         let line = Vec::from_iter(words.map(quote)).join(" ");
-        let key = self.directory.path().join("key");
+        let key = self.key_directory.path().join("key");
         let login = [
             "ssh",
             "--boot-wait",
@@ -249,7 +250,8 @@ impl Project {
         self.run_script(guest, GUEST_SCRIPT, call).await.map(drop)
     }
 
-    /// Like [`Self::in_guest`], with a second attempt: a network's rules follow a guest's start.
+    /// Returns whether a function of `guest.sh` succeeds. It tries twice, because a network's rules
+    /// may arrive after a guest has started.
     pub async fn succeeds(&self, guest: &Instance, call: &[&str]) -> bool {
         self.in_guest(guest, call).await.is_ok() || self.in_guest(guest, call).await.is_ok()
     }

@@ -11,7 +11,7 @@ use super::journey::unreachable;
 use super::{Host, Proof, failure};
 
 const SINK_PORT: &str = "5001";
-/// The controller's own limit is two minutes.
+/// This is longer than the two minutes after which the controller gives up a measurement.
 const MEASURING_MAX: std::time::Duration = std::time::Duration::from_secs(150);
 
 struct Measured<'a> {
@@ -122,7 +122,7 @@ async fn try_network(
         let error = Error::failed(format!("only small packets reach {}", to.host.node.name));
         return Err(error.hint("the network between the hosts has a smaller MTU than their interfaces; give those the real one"));
     }
-    let Some((to, (own, other))) = others
+    let Some((to, (from_speed, to_speed))) = others
         .first()
         .and_then(|to| Some((to, from.speed.zip(to.speed)?)))
     else {
@@ -133,11 +133,13 @@ async fn try_network(
         .await?;
     let arguments = [".", &to.anchor.private_ip, SINK_PORT];
     let output = project.run_script(from.anchor, SCRIPT, &arguments).await?;
-    // The controller may be on one of the two hosts, but the other reaches it over the real network.
+    // A host measures its network against the controller. That may run on one of the two hosts, so
+    // only the slower result is certain to come from the real network.
     let slower = NodeSpeed {
-        network_mib_per_s: own.network_mib_per_s.min(other.network_mib_per_s),
-        lacks_kernel_wireguard: own.lacks_kernel_wireguard || other.lacks_kernel_wireguard,
-        ..own
+        network_mib_per_s: from_speed.network_mib_per_s.min(to_speed.network_mib_per_s),
+        lacks_kernel_wireguard: from_speed.lacks_kernel_wireguard
+            || to_speed.lacks_kernel_wireguard,
+        ..from_speed
     };
     compare_output(Part::Network, &output, from.host, &slower).map(Some)
 }

@@ -1,7 +1,7 @@
 //! Removes from a report what its reader must not get. Nube logs no secrets on purpose, but an error
 //! can quote another server's answer, a tenant's URL or a guest's console.
 
-/// No name or ID is as long, except a UUID, and no key or token of Nube's is shorter.
+/// Nube's keys and tokens have at least this length. Of its names and IDs, only a UUID is as long.
 const SECRET_CHARS_MIN: usize = 32;
 /// An agent's error has the guest's output after these words.
 const CONSOLE_QUOTE: &str = "its console ends with";
@@ -14,7 +14,7 @@ pub fn redact(text: &str) -> String {
             None => (line, "\n"),
         };
         let line = replace_runs(line, is_in_url, without_url_secrets);
-        let line = replace_runs(&line, is_in_address, without_address);
+        let line = replace_runs(&line, is_in_email, without_email);
         redacted += &replace_runs(&line, is_in_token, without_token);
         redacted += ending;
     }
@@ -36,7 +36,7 @@ fn is_in_url(c: char) -> bool {
     !c.is_whitespace() && !"\"`<>".contains(c)
 }
 
-fn is_in_address(c: char) -> bool {
+fn is_in_email(c: char) -> bool {
     is_in_url(c) && !"=,;:()[]\\".contains(c)
 }
 
@@ -57,14 +57,15 @@ fn without_url_secrets(word: &str) -> String {
     format!("{scheme}://{host}{path}")
 }
 
-fn without_address(word: &str) -> String {
+fn without_email(word: &str) -> String {
     let is_address = word
         .split_once('@')
         .is_some_and(|(user, domain)| !user.is_empty() && !domain.is_empty());
     if is_address { "[e-mail]" } else { word }.to_owned()
 }
 
-/// Keeps long words of only small letters, such as the names of fields and metrics.
+/// Replaces a long word that looks random. One without digits and in a single case stays, such as
+/// the name of a field or a metric.
 fn without_token(word: &str) -> String {
     let has = |kind: fn(&char) -> bool| word.chars().any(|c| kind(&c));
     let is_random = has(char::is_ascii_digit)

@@ -30,9 +30,9 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// An archive that refuses to grow past the limit of a handout.
 #[derive(Default)]
-struct Limited(Vec<u8>);
+struct LimitedArchive(Vec<u8>);
 
-impl Write for Limited {
+impl Write for LimitedArchive {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         if (self.0.len() + data.len()) as u64 > HANDOUT_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -51,7 +51,7 @@ pub async fn hand_out(app: &App, client: &Client, args: HandOut) -> Result<()> {
     let name = args.path.file_name().or(whole_path.file_name());
     let name =
         name.ok_or_else(|| Error::usage(format!("{shown} has no name; give a file or a folder")))?;
-    let mut archive = Limited::default();
+    let mut archive = LimitedArchive::default();
     match pack::write(&args.path, name.as_ref(), &mut archive) {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             return Err(class::too_large_to_hand_out());
@@ -113,11 +113,11 @@ pub async fn collect(app: &App, client: &Client, args: Collect) -> Result<()> {
     if deadline_ms.is_some() {
         return print(app, &class, collections);
     }
-    let retry =
+    let retry_hint =
         format!("it is collected, and `cloudctl class download {class_name} {name}` saves it");
     download(app, client, class_name, name, args.to)
         .await
-        .map_err(|error| error.detail(retry))
+        .map_err(|error| error.detail(retry_hint))
 }
 
 /// Waits for the servers that are being backed up, but not for those that have a problem.
