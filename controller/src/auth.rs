@@ -108,13 +108,14 @@ impl Caller {
         permissions.is_some() && permissions >= needed
     }
 
-    /// Whether it may act on this class of the call's project, given that it may call the method.
+    /// Whether the caller may act on this class of the call's project. An assistant is limited to
+    /// their own classes, which the method's rule cannot check.
     pub fn may_reach_class(&self, state: &State, name: &str) -> bool {
         let is_listed = |id| assistant::classes(state, id, self.project).any(|class| class == name);
         self.assisting.is_none() || self.principal.is_some_and(is_listed)
     }
 
-    /// Whether an exam in the call's project binds it. Teachers and assistants are not bound.
+    /// Whether the caller is a student in a running exam. Teachers and assistants are exempt.
     pub fn sits_exam(&self, state: &State) -> bool {
         let supervises = self.assisting.is_some() || self.project_role == Some(AccessRole::Admin);
         !supervises && exam::is_running(state, self.project)

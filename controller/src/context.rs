@@ -90,7 +90,8 @@ impl Context {
         Arc::new(Box::new(self))
     }
 
-    /// Returns the cluster secret. It knows the generation of each record in a view that was taken before.
+    /// Returns the cluster secret. Take the view first, so that the secret knows the generation of
+    /// each record in that view.
     pub fn secret(&self) -> Secret {
         self.keyring.in_state(&self.views.now())
     }

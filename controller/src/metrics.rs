@@ -102,6 +102,7 @@ impl Events {
         self.proposal_seconds.observe(took.as_secs_f64());
     }
 
+    /// Sets how often the loop has failed in a row, which is 0 after a success.
     pub fn loop_failed(&self, name: &'static str, times: u32) {
         self.loop_failures
             .get_or_create(&[("loop", name)])

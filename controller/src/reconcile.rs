@@ -201,7 +201,8 @@ fn leading_term(context: &Context) -> Option<u64> {
 }
 
 /// Ends a round of a loop that plans after each change of the state. A round without a command is
-/// followed by a rest in proportion to its length, so that a large cluster is not planned without pause.
+/// followed by a rest in proportion to its length, so that planning a large cluster does not take a
+/// whole core.
 async fn propose_or_rest(
     context: &Context,
     planned: Option<(u64, Command)>,

@@ -42,9 +42,9 @@ pub struct HostHealth {
     pub name: String,
     /// The overlay addresses of the hosts with which this host's `WireGuard` handshakes fail.
     pub silent_peers: Vec<String>,
-    /// The networks for which the host has confirmed an exam's cut.
+    /// The networks that the host has confirmed to be cut off for an exam.
     pub cut_off_networks: BTreeSet<NetworkId>,
-    /// It is `None` until the agent has looked.
+    /// This is `None` until the agent has listed its devices.
     pub pci_devices: Option<Vec<nube_proto::v1::PciDevice>>,
 }
 

@@ -97,7 +97,7 @@ fn heartbeats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
             let read = async { visit.client.call("read", request).await };
             match tokio::time::timeout(BEAT, read).await {
                 Ok(Ok(_)) => yield named_event("live"),
-                // An assistant may not make that read.
+                // An assistant may not list SSH keys, but the refusal shows that the API answers.
                 Ok(Err(error)) if visit.only_assists() && error.exit() == Exit::Forbidden && !error.is_unauthenticated() => {
                     yield named_event("live");
                 }

@@ -27,7 +27,7 @@ pub type Inventories = BTreeMap<NodeId, Option<Inventory>>;
 #[derive(Debug, Clone)]
 pub struct HeldCopy {
     pub disk: Origin,
-    /// It is 0 for a volume.
+    /// A volume has no placement, so its epoch is 0.
     pub epoch: PlacementEpoch,
     pub size: Mib,
     pub lineage: Option<Lineage>,
@@ -35,6 +35,7 @@ pub struct HeldCopy {
     pub root_volume: Option<VolumeId>,
 }
 
+/// Fetches the inventories of these hosts.
 pub async fn ask(context: &Context, hosts: impl IntoIterator<Item = NodeId>) -> Inventories {
     let list = |node| async move {
         let inventory = context.agents.inventory(node, String::new()).await;
@@ -122,12 +123,12 @@ pub fn lacking(state: &State, node: NodeId, inventory: &Inventory) -> Vec<Origin
     expected.filter(|disk| !present.contains(disk)).collect()
 }
 
-/// Returns the other hosts that have the disks in use, of which this host has copies.
+/// Returns the other reachable hosts on which the state places the disks in this host's inventory.
 pub fn other_homes(state: &State, node: NodeId, inventory: &Inventory) -> BTreeSet<NodeId> {
     let homes = held(inventory).filter_map(|copy| home(state, copy.disk));
-    let answers = |home: &NodeId| state.nodes.get(home).is_some_and(|host| host.reachable);
+    let is_reachable = |home: &NodeId| state.nodes.get(home).is_some_and(|host| host.reachable);
     homes
-        .filter(|home| *home != node && answers(home))
+        .filter(|home| *home != node && is_reachable(home))
         .collect()
 }
 

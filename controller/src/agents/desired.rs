@@ -152,14 +152,14 @@ impl<'a> Listed<'a> {
                     .as_ref()
                     .map(|sleep| (&sleep.policy, sleep.pending, sleep.last.sequence));
                 // An instance without the later fields keeps the checksum that 0.3.0 gives it.
-                let held = instance.queued_since.map_or("", |_| " held");
-                let made = if has_disk(instance) { " made" } else { "" };
+                let queued = instance.queued_since.map_or("", |_| " held");
+                let disk = if has_disk(instance) { " made" } else { "" };
                 let timeout = convert::id_or_empty(instance.stop_timeout_s);
                 let room = instance.room.as_ref().map_or(String::new(), |room| {
                     format!(" {} {}", room.is_held, room.granted_for)
                 });
                 format!(
-                    "{} {} {} {order:?} {media:?} {sleep:?}{held}{made}{timeout}{room}",
+                    "{} {} {} {order:?} {media:?} {sleep:?}{queued}{disk}{timeout}{room}",
                     instance.id, instance.epoch.0, instance.name
                 )
             }

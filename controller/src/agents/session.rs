@@ -36,7 +36,7 @@ pub struct Session {
     /// From the agent's certificate, as is `installation`.
     pub node: NodeId,
     pub installation: u64,
-    /// The CA that has signed that certificate.
+    /// The CA that has signed the agent's certificate.
     pub signer: Option<ca::Fingerprint>,
     pub down: mpsc::Sender<Down>,
     /// Requests to the agent to open streams to its guests.

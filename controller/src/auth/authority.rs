@@ -43,7 +43,7 @@ pub struct Authority {
     pub current: Issuer,
     previous: Option<Issuer>,
     standing: Standing,
-    /// It accepts the certificates of both CAs. [`Self::admits`] has the further rule.
+    /// Accepts the certificates of both CAs. After a leak, [`Self::admits`] must agree too.
     pub verifier: Arc<dyn ClientCertVerifier>,
     current_verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -98,7 +98,8 @@ impl Authority {
         })
     }
 
-    /// Returns the CA that renews a certificate of `signer`, or `None` if none may.
+    /// Returns the CA that renews a certificate of `signer`, or `None` if none may. After a leak, the
+    /// new CA never renews an old certificate, because its holder may be the thief.
     pub fn renewer(
         &self,
         rotation: Option<Rotation>,
@@ -292,7 +293,7 @@ fn remove(path: &Path) -> anyhow::Result<()> {
 /// The files, and what was last read from them.
 pub struct Authorities {
     files: CaFiles,
-    /// All of the files share one temporary name.
+    /// Allows one writer at a time, because all of the files share one temporary name.
     writing: std::sync::Mutex<()>,
     authority: watch::Sender<Arc<Authority>>,
 }
@@ -330,7 +331,7 @@ impl Authorities {
         self.files.stage(new)
     }
 
-    /// Takes this controller's part in a rotation.
+    /// Updates the files to the rotation's stage, and puts their CAs to use.
     pub fn follow(&self, rotation: Rotation) -> anyhow::Result<()> {
         let _turn = self.writing.lock();
         self.files.follow(rotation)?;

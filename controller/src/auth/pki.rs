@@ -20,7 +20,8 @@ use crate::auth::identity;
 use crate::auth::identity::Role;
 
 const CA_DAYS: u32 = 3650;
-/// A client can miss this many rotations. A verifier tries the links in every order, and limits that work.
+/// A client can miss this many rotations. With more links, a verifier would exceed its limit on
+/// work, because it tries them in every order.
 const LINKS_MAX: usize = 3;
 const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 /// The browsers' limit. Long enough that an absence does not lock an operator out.
@@ -308,7 +309,7 @@ impl Issuer {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;
-        // OpenSSL tells a cluster's CAs apart by it.
+        // All CAs of a cluster have one subject, so OpenSSL needs this to find the issuer.
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial());
         let lifetime = match role {

@@ -31,7 +31,7 @@ const SIGNING_SECRET_BYTES: usize = 20;
 /// No login, session or link lasts longer, so an older generation has signed nothing that is valid.
 const TOKEN_LIFE_MAX_MS: u64 = 31 * 86_400_000;
 
-/// One generation of the secret, which also leads to the others.
+/// One generation of the secret, with access to the other generations in its file.
 #[derive(Clone)]
 pub struct Secret {
     line: Line,
@@ -81,12 +81,13 @@ impl Secret {
         self.file.to_string()
     }
 
-    /// Returns the name of this generation for a record.
+    /// Returns the id by which a record names this generation. It is `None` for the first.
     pub fn id(&self) -> Option<GenerationId> {
         Some(self.line.id).filter(|id| *id != self.file.first.id)
     }
 
-    /// Returns the generation that a record names. A controller whose file lacks one stops.
+    /// Returns the generation that a record names. An unknown id gives the first, but a controller
+    /// stops as soon as it notices that its file lacks a generation.
     pub fn generation(&self, id: Option<GenerationId>) -> Self {
         let line = id.and_then(|id| self.file.find(id));
         Self {
@@ -136,13 +137,14 @@ impl Secret {
             .find(|secret| public_text(&secret.ssh_host_key(instance)) == public_key)
     }
 
-    /// Returns the generation of an instance's keys and password. Its public host key names it.
+    /// Returns the generation of an instance's keys and password. An instance stores no id of a
+    /// generation, so this finds the one that gives its public host key.
     pub fn of_instance(&self, instance: &Instance) -> Self {
         if self.file.later.is_empty() {
             return self.clone();
         }
-        let found = self.with_host_key(instance.id, &instance.ssh_host_public_key);
-        found.unwrap_or_else(|| self.first())
+        let generation = self.with_host_key(instance.id, &instance.ssh_host_public_key);
+        generation.unwrap_or_else(|| self.first())
     }
 
     /// The secret of a join token. It is derived from the request id, so a retry returns the same
@@ -236,8 +238,8 @@ impl Secret {
     ) -> String {
         let derive = |secret: &Self| secret.access_key_secret(permit, key.id, request);
         let mut candidates = self.all().map(|secret| derive(&secret));
-        let found = candidates.find(|text| super::hash(text) == key.secret_hash);
-        found.unwrap_or_else(|| derive(self))
+        let matching = candidates.find(|text| super::hash(text) == key.secret_hash);
+        matching.unwrap_or_else(|| derive(self))
     }
 
     /// Returns the secret with which AWS clients sign as this key. Signature V4 needs the secret
@@ -299,8 +301,8 @@ impl Secret {
         )
     }
 
-    /// Returns whether one of a domain's TXT values is the project's proof. That of any generation
-    /// counts, because a proof is public, and is of use only to the domain's owner.
+    /// Returns whether one of a domain's TXT values is the project's proof. A proof from any
+    /// generation counts, because it is public, and only the domain's owner can use it.
     pub fn has_domain_proof(&self, project: ProjectId, domain: &str, texts: &[String]) -> bool {
         self.all().any(|secret| {
             let (_, value) = secret.domain_proof(project, domain);
@@ -308,7 +310,8 @@ impl Secret {
         })
     }
 
-    /// Returns what finds and opens the backups of a cluster, and of all that were restored from it.
+    /// Returns the fingerprint and the keys for the backups of this cluster, and of the clusters that
+    /// were restored from it.
     pub fn backup_owner(&self) -> Owner {
         let key = |secret: Self| (secret.id(), secret.derive("cluster-backup", b""));
         Owner {

@@ -55,8 +55,8 @@ impl Visitor {
         super::check(state, rule, &credentials, Some(&project), None).is_ok()
     }
 
-    /// The proxy refuses an ended visit for good. So the text has the revision of the visitor's roles,
-    /// and a role that returns begins another visit.
+    /// Returns the visitor's part of a visit. The proxy refuses an ended visit for good, so the text
+    /// has the revision of the visitor's roles, and a role that returns begins another visit.
     pub(super) fn text(self, state: &State) -> String {
         let principal = match self {
             Self::Login(person, _) => Some(person),

@@ -35,6 +35,7 @@ async fn call<T>(
     Ok(answer.await.map_err(|_| silent())??.into_inner())
 }
 
+/// Stores the new keys on this controller, without putting them to use.
 pub async fn stage_here(context: &SharedContext, keys: StageKeysRequest) -> Result<(), Status> {
     let context = Arc::clone(context);
     let staging = tokio::task::spawn_blocking(move || {

@@ -6,8 +6,8 @@
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.sealed  the list of an encrypted backup
 //! TARGET/nube-FINGERPRINT/backups/TIME_MS.GENERATION.sealed  the same, after a rotation of the secret
 //! ```
-//! The fingerprint is that of the cluster's first secret, so several clusters can share a target. The files of
-//! an encrypted backup have a keyed hash of their digest as their name.
+//! The fingerprint is that of the cluster's first secret, so several clusters can share a target.
+//! The files of an encrypted backup have a keyed hash of their digest as their name.
 
 mod cipher;
 mod location;
@@ -61,7 +61,7 @@ pub struct List {
     pub files: Vec<String>,
 }
 
-/// What a cluster's secret gives to find and read its backups.
+/// The values, derived from a cluster's secret, that find and decrypt its backups.
 pub struct Owner {
     pub fingerprint: String,
     /// The key of each generation of the secret, newest first.
@@ -183,7 +183,8 @@ fn verified(data: Data, sha256: [u8; 32]) -> Data {
 }
 
 impl Target {
-    /// Opens the owner's folder. A directory must have that folder already, unless `may_create` is set. A bucket gets no request yet.
+    /// Opens the owner's folder. A directory must have that folder already, unless `may_create` is
+    /// set. A bucket gets no request yet.
     pub fn open(
         location: &Location,
         s3: Option<S3>,
@@ -226,23 +227,24 @@ impl Target {
         })
     }
 
-    /// Returns `None` for the plain form.
+    /// Returns whether the form is plain, or the owner has its key.
     pub fn can_open(&self, form: Form) -> bool {
         self.cipher(form).is_ok()
     }
 
+    /// Returns `None` for the plain form, and fails if the owner lacks the form's key.
     fn cipher(&self, form: Form) -> anyhow::Result<Option<&Cipher>> {
-        let found = self.ciphers.iter().find(|(own_form, _)| *own_form == form);
+        let entry = self.ciphers.iter().find(|(own_form, _)| *own_form == form);
         ensure!(
-            found.is_some() || form == Form::Plain,
+            entry.is_some() || form == Form::Plain,
             "it was encrypted after the cluster secret was replaced; use the file that `cloudctl \
              cluster rotate-secret` has saved"
         );
-        Ok(found.map(|(_, cipher)| cipher))
+        Ok(entry.map(|(_, cipher)| cipher))
     }
 
-    /// Returns the forms in which a file may be stored, beginning with this one. A file that the cluster
-    /// has lost was not copied again when the form changed.
+    /// Returns the forms in which a file may be stored, beginning with this one. A file that the
+    /// cluster has lost was not copied again when the form changed.
     fn forms(&self, preferred: Form) -> impl Iterator<Item = Form> {
         let all = self
             .ciphers

@@ -56,19 +56,19 @@ fn find<'a>(reported: &'a [PciDevice], offer: &'a Offer) -> Option<&'a PciDevice
     }
 }
 
-/// Returns a command for each offer of which the host now reports something else. A device that two
-/// offers would match goes to the first.
+/// Returns a command for each offer whose address or obstacle has changed. A device that two offers
+/// would match goes to the first.
 pub fn observations(host: &Node, reported: &[PciDevice]) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut taken = Vec::new();
     for offer in &host.devices {
         let device = find(reported, offer).filter(|device| !taken.contains(&&device.address));
         taken.extend(device.map(|device| &device.address));
-        let now = device.map_or_else(|| vanished(host, offer), sighting);
-        if now != offer.sighting {
+        let latest = device.map_or_else(|| vanished(host, offer), sighting);
+        if latest != offer.sighting {
             commands.push(Command::ChangeDevice(
                 host.facts.id,
-                Change::Observe(offer.number, now),
+                Change::Observe(offer.number, latest),
             ));
         }
     }

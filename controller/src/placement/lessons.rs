@@ -1,5 +1,6 @@
-//! The room that class hours reserve. At each lesson, the servers of all classes that meet then must fit
-//! beside the instances that give no way to a lesson. Every other instance only borrows that room.
+//! The room that class hours reserve. At each lesson, the servers of all classes that meet then must
+//! fit beside the firm instances, which neither sleep nor stop for a lesson. Every other instance
+//! only borrows that room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +69,8 @@ impl Claim {
     }
 }
 
-/// A VM with a device takes its turn in the queue, also in a class.
+/// Counts the servers of a class by size. A VM with a device is left out, because it waits in the
+/// queue even during a lesson.
 fn demand_of(state: &State, class: &Class) -> Demand {
     let mut demand = Demand::new();
     let has_ended =
@@ -104,7 +106,8 @@ pub struct Reservations {
 }
 
 impl Reservations {
-    /// A host that is down or drained counts, because that is meant to pass.
+    /// Computes the claims and the room. A host that is down or drained counts, because that state is
+    /// temporary.
     pub fn of(state: &State) -> Self {
         let claims = state.classes.iter().filter_map(|class| {
             let hours = class.hours.as_ref()?;
@@ -135,15 +138,16 @@ impl Reservations {
         worst(self.shortfalls_with(&self.room))
     }
 
-    /// Returns whether a guest that gives no way could run on the host without taking room from a lesson.
+    /// Returns whether a firm instance could run on the host without taking room from a lesson.
     pub fn admit(&self, host: NodeId, size: room::Size) -> bool {
         let mut room = self.room.clone();
         subtract(&mut room, host, size);
         total(&self.shortfalls_with(&room)) <= total(&self.shortfalls_with(&self.room))
     }
 
-    /// Returns whether the instance would wait in vain, because lessons need every host that could take it.
-    fn shut_out(&self, state: &State, instance: &Instance) -> bool {
+    /// Returns whether the instance would wait in vain, because lessons need every host that could
+    /// take it.
+    fn is_shut_out(&self, state: &State, instance: &Instance) -> bool {
         let needs_firm_room = instance
             .room
             .as_ref()
@@ -159,12 +163,13 @@ impl Reservations {
         hosts.peek().is_some() && hosts.all(|host| !self.admit(host.facts.id, size))
     }
 
-    /// Counts a planned guest that gives no way to lessons.
+    /// Subtracts a planned firm instance from the host's room.
     pub fn take(&mut self, host: NodeId, size: room::Size) {
         subtract(&mut self.room, host, size);
     }
 
-    /// The most servers meet at the start of some lesson, so only those times are tried.
+    /// Returns the lessons that do not fit into `room`. Demand peaks at the start of some lesson, so
+    /// only those times are tried.
     fn shortfalls_with(&self, room: &BTreeMap<NodeId, (u64, u64)>) -> Vec<Shortfall> {
         let starts = self
             .claims
@@ -224,12 +229,13 @@ fn left_over(mut hosts: Vec<(u64, u64)>, demand: &Demand) -> u64 {
     left_over
 }
 
+/// Returns whether any class has hours.
 pub fn exist(state: &State) -> bool {
     state.classes.iter().any(|class| class.hours.is_some())
 }
 
-/// Refuses a change after which more servers of the week's lessons would lack room than before. The caller's
-/// project learns the names of its own classes only.
+/// Refuses a change after which more servers of the week's lessons would lack room than before. The
+/// caller's project learns the names of its own classes only.
 pub fn check_change(
     before: &Reservations,
     after: &Reservations,
@@ -259,7 +265,7 @@ pub fn check_change(
     )))
 }
 
-/// Returns whether the command can add to a lesson, or to what gives no way to one.
+/// Returns whether the command can add to a lesson's demand, or to the firm instances.
 fn takes_room(command: &Command) -> bool {
     use nube_state::compute::lab::change::LabEdit;
     use nube_state::compute::timetable::Owner;
@@ -298,11 +304,11 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
         state
             .instances
             .get(id)
-            .is_some_and(|old| before.shut_out(state, old))
+            .is_some_and(|old| before.is_shut_out(state, old))
     };
     let mut instances = changed.instances_of(project, None);
     match instances
-        .find(|instance| after.shut_out(&changed, instance) && !was_shut_out(&instance.id))
+        .find(|instance| after.is_shut_out(&changed, instance) && !was_shut_out(&instance.id))
     {
         None => Ok(()),
         Some(instance) => Err(status::no_capacity(format!(

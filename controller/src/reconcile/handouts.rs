@@ -7,8 +7,8 @@ use nube_proto::agent::v1::{ExecTarget, StreamDown, open_stream};
 use nube_proto::files::split;
 use nube_proto::v1::CopyFiles;
 use nube_state::identity::child::Child;
+use nube_state::identity::class;
 use nube_state::identity::class::handout::{self, Handout, RecordHandout};
-use nube_state::identity::class::{self};
 use nube_state::{Command, Instance, State};
 use nube_types::ProjectId;
 use tonic::Status;
@@ -20,12 +20,13 @@ use crate::sessions::attach::{Attached, FromGuest, Up};
 use crate::wire::status;
 use crate::wire::stream::BoxStream;
 
-/// A guest that stalls holds one of the few slots for this long, and for the time of its data.
+/// The time limit of a copy is this plus the time for its data. A guest that stalls holds one of the
+/// few slots for that long.
 const COPY_BASE: Duration = Duration::from_secs(30);
 /// An emulated VM's guest agent takes about this much in a second.
 const SLOWEST_BYTES_PER_S: u64 = 256 << 10;
 const ERRORS_BYTES_MAX: usize = 1024;
-/// A copy's first byte of output says what its path is.
+/// The first byte of a copy's output gives the kind of its target path.
 const IS_FOLDER: u8 = b'd';
 const IS_MISSING: u8 = b'-';
 
@@ -105,7 +106,7 @@ fn archive_of_folder(name: &str) -> std::io::Result<Vec<u8>> {
     builder.into_inner()
 }
 
-/// Begins a copy into the server. It also returns what the path is.
+/// Begins a copy into the server. It also returns the kind of the path, such as [`IS_FOLDER`].
 async fn open(context: &Context, server: &Instance, path: &str) -> Result<(Attached, u8), Status> {
     let kind = open_stream::Kind::Exec(ExecTarget {});
     let mut link = context

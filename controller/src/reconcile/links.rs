@@ -1,5 +1,6 @@
 //! Records the addresses of hosts and controllers, so that neither webhooks nor guests in their LAN
-//! or with public IPv6 can reach them, while all guests can reach the proxy. Also records missing interfaces, and occupied addresses of external networks.
+//! or with public IPv6 can reach them, while all guests can reach the proxy. Also records missing
+//! interfaces, and occupied addresses of external networks.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

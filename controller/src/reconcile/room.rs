@@ -1,7 +1,7 @@
 //! The leader's loops that give room to waiting instances, and follow the hosts' devices.
 //!
 //! The queue is served in its order. An instance that fits nowhere does not hold up those behind it,
-//! unless it is of a lesson for which room is being cleared.
+//! unless it belongs to a lesson for which room is being cleared.
 
 mod outlook;
 
@@ -25,7 +25,7 @@ use crate::placement::{self, devices};
 
 struct Planner<'a> {
     facts: &'a dyn Facts,
-    /// It is worked out at its first use.
+    /// The reservations are computed on first use, because most rounds need none.
     reservations: std::cell::OnceCell<Reservations>,
 }
 
@@ -58,7 +58,8 @@ impl Planner<'_> {
         !loses_memory && Fleet::new([host]).place(&request).is_some()
     }
 
-    /// An instance that gives no way to lessons must leave them their room.
+    /// Returns whether lessons keep their room if the instance runs on the host. Only a firm instance
+    /// can take it from them.
     fn spares_lessons(&self, state: &State, instance: &Instance, host: NodeId) -> bool {
         let is_firm = instance.room.as_ref().is_some_and(|room| room.is_firm);
         if !is_firm || !lessons::exist(state) {
@@ -89,7 +90,8 @@ impl Planner<'_> {
             .map(|host| host.facts.id)
     }
 
-    /// Returns a grant for each of the group, or none. The largest choose first.
+    /// Returns a grant for every member of the group, or `None` if one does not fit. The group must be
+    /// sorted with the largest first.
     fn grant_all(
         &self,
         state: &State,

@@ -70,22 +70,22 @@ async fn revocations(context: &Context, state: &State, leak: &Generation) -> Vec
     let stolen = Vec::from_iter(ids.map(|id| secret.generation(id)));
     let derive = |event: &Event| derivable_key(&stolen, event);
 
-    let mut found = Vec::from_iter(state.events.iter().filter_map(derive));
+    let mut derivable = Vec::from_iter(state.events.iter().filter_map(derive));
     for file in Vec::from_iter(archive::events(state).map(|archived| archived.file.clone())) {
         let bytes = crate::archive::read(context, &file).await;
         match bytes
             .ok()
             .and_then(|bytes| codec::decode_archive(&bytes).ok())
         {
-            Some(contents) => found.extend(contents.events.iter().filter_map(derive)),
+            Some(contents) => derivable.extend(contents.events.iter().filter_map(derive)),
             // The check of stored files reports it, and it must not keep the other keys valid.
             None => {
                 tracing::error!("generated SSH keys in a damaged archive of events are not revoked")
             }
         }
     }
-    found.retain(|key| is_in_use(state, key.project, &key.public_key));
-    found.into_iter().map(Command::RevokeSshKey).collect()
+    derivable.retain(|key| is_in_use(state, key.project, &key.public_key));
+    derivable.into_iter().map(Command::RevokeSshKey).collect()
 }
 
 /// Returns the revocation of the key that the event has registered, if one of these secrets has

@@ -35,7 +35,8 @@ const REST_WAIT: Duration = Duration::from_secs(2);
 /// The only method that an expired certificate may call.
 const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
 
-/// These mean the project `default` without the header, but not with an empty one.
+/// Over JSON, a key of the cluster may omit the project's header for these methods, and then gets
+/// the project `default`. An empty header is refused.
 const NEED_NO_EMPTY_PROJECT: [&str; 2] = [
     "/nube.v1.BillingService/GetBill",
     "/nube.v1.PersonService/Invite",
@@ -166,7 +167,7 @@ where
                     let mut response = warning::attach(inner.call(request)).await?;
                     let state = context.views.now();
                     response.headers_mut().extend(controllers(&state));
-                    response.headers_mut().extend(cas(&context, &state));
+                    response.headers_mut().extend(ca_header(&context, &state));
                     return Ok(response.map(|body| RevocableBody::response(body, holds)));
                 }
                 Err(status) => return Ok(refuse(Body::new(request.into_body()), &status)),
@@ -188,7 +189,7 @@ fn controllers(state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
 
 /// The header from which clients learn of a new CA. After a leak they must not, because the old CA
 /// vouches for the connection.
-fn cas(context: &Context, state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
+fn ca_header(context: &Context, state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
     ca::last(state)
         .filter(|rotation| !rotation.is_after_leak && rotation.stage != Stage::Controllers)?;
     let authority = context.tls.authorities().now();

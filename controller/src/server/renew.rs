@@ -10,10 +10,11 @@ use crate::auth::identity::Role;
 use crate::auth::renew::{is_due, renew};
 use crate::context::{Context, SharedContext};
 
-/// A rotation waits this long for each controller.
+/// A controller notices each stage of a rotation within this time.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Takes the steps of a rotation that the state has reached.
+/// Takes the steps of a rotation that the state has reached, and renews this controller's certificate
+/// if it is due or from an earlier CA.
 pub fn follow_ca(context: &Context, rotation: Option<Rotation>, jitter: f64) -> anyhow::Result<()> {
     let (tls, config) = (&context.tls, &context.config);
     if let Some(rotation) = rotation {
@@ -42,14 +43,14 @@ pub async fn run(context: SharedContext) -> anyhow::Error {
     let jitter: f64 = rand::random();
     let mut followed = None;
     let mut failures = 0;
-    let mut next_look = Instant::now();
+    let mut next_check = Instant::now();
     loop {
         sleep(POLL).await;
         if let Err(error) = context.keyring.check(&context.views.now()) {
             return error;
         }
         let rotation = ca::last(&context.views.now());
-        if rotation == followed && Instant::now() < next_look {
+        if rotation == followed && Instant::now() < next_check {
             continue;
         }
         followed = rotation;
@@ -69,6 +70,6 @@ pub async fn run(context: SharedContext) -> anyhow::Error {
                 life.retry_after(failures)
             }
         };
-        next_look = Instant::now() + pause;
+        next_check = Instant::now() + pause;
     }
 }

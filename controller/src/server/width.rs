@@ -1,5 +1,5 @@
 //! Limits the number of values in a request before it is decoded. The limit on its size does not bound
-//! the time and memory of that, because an empty element takes two bytes.
+//! the time and memory that decoding takes, because an empty element needs only two bytes.
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;

@@ -71,8 +71,8 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets `cloudctl` use the directory `pki` on a controller that has joined. Only the first host has the
-/// settings, and it may be the one that is lost.
+/// Writes a `client.toml` beside the directory `pki`, unless there is one. Otherwise only the first
+/// host would have that file, and it may be the host that is lost.
 fn write_client_settings(config: &Config, out: &Path) -> anyhow::Result<()> {
     let path = std::path::absolute(out)?.with_file_name("client.toml");
     if !out.ends_with("pki") || path.exists() {

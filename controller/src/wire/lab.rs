@@ -33,16 +33,16 @@ pub struct Description {
 #[derive(Debug)]
 pub struct Machine {
     pub name: Name,
-    /// Where it is first named.
+    /// The place in the lab's files that first names the machine.
     pub place: Place,
     pub image: (ImageChoice, Place),
     pub size: (Size, Place),
     pub links: Vec<(Link, Place)>,
     pub is_confined: bool,
     pub naming: Naming,
-    /// By absolute path.
+    /// The keys are absolute paths in the machine.
     pub files: BTreeMap<String, File>,
-    /// A program with its `#!` line, or nothing.
+    /// The start script with its `#!` line. It is empty if the machine has none.
     pub start: String,
 }
 
@@ -99,7 +99,7 @@ impl Place {
     }
 }
 
-/// The error names the file and, where there is one, the line.
+/// Reads a lab in either format. An error names the file and, where there is one, the line.
 pub fn parse(files: &[LabFile]) -> Result<Description, String> {
     let folder = files::folder(files)?;
     let mut description = match folder.first_key_value() {
@@ -115,7 +115,7 @@ pub fn parse(files: &[LabFile]) -> Result<Description, String> {
     check(&description.machines)?;
     description
         .warnings
-        .extend(description.machines.iter().find_map(warning_of_range));
+        .extend(description.machines.iter().find_map(routed_range_warning));
     description
         .machines
         .sort_by(|left, right| left.name.cmp(&right.name));
@@ -154,8 +154,8 @@ fn check(machines: &[Machine]) -> Result<(), String> {
     Ok(())
 }
 
-/// Warns of a machine that seems to use addresses of the network that labs get their routed ones from.
-fn warning_of_range(machine: &Machine) -> Option<String> {
+/// Warns of a machine whose files name an address in the range of the labs' routed addresses.
+fn routed_range_warning(machine: &Machine) -> Option<String> {
     let mut texts = machine
         .files
         .values()

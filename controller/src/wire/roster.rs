@@ -39,13 +39,13 @@ pub struct Roster {
     pub notes: Vec<String>,
 }
 
-/// What the teacher has decided about the roster. An empty text leaves it to the reader.
+/// What the teacher has decided about the roster. An empty text leaves the choice to the parser.
 #[derive(Debug, Clone, Default)]
 pub struct Choices {
     pub email_column: String,
     /// [`NO_TEAMS`] ignores any column of teams.
     pub team_column: String,
-    /// It turns user names into addresses.
+    /// This domain is appended to each user name that has no `@`.
     pub domain: String,
 }
 

@@ -48,8 +48,8 @@ pub fn read(requested: &v1::Timetable, now: TimestampMs) -> Result<(Week, Period
     Ok((week, period))
 }
 
-/// Returns new hours with the period that they begin in. The lesson that runs under the `old` ones keeps
-/// its end if it is an extra one, or if nothing else would end it.
+/// Returns new hours with the period that they begin in. The lesson that runs under the `old` ones
+/// keeps its end if it is an extra one, or if nothing else would end it.
 pub fn after_running_lesson(
     old: Option<&Timetable>,
     (week, period): (Week, Period),

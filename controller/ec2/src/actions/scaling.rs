@@ -406,10 +406,12 @@ pub async fn follow(call: &Call<'_>, template: &v1::LaunchTemplate) -> Result<Ve
     Ok(faults)
 }
 
+/// Changes nothing, because no member is protected from scale-in. A request to protect is refused.
 pub async fn unprotect(call: &Call<'_>) -> Result<Xml> {
     let group_name = call.params.required("AutoScalingGroupName")?;
     call.params
         .allow_only(&[("ProtectedFromScaleIn", "false")])?;
+    // A parameter that is never read would be refused as unknown.
     call.params.list("InstanceIds.member");
     named(call, group_name).await?;
     Ok(crate::xml::EMPTY)

@@ -171,6 +171,7 @@ fn names(state: &State, network: NetworkId) -> Option<(String, Vec<ProxiedName>)
                 AddressTarget::LoadBalancer(id) => name.load_balancer_id = id.to_string(),
             }
             if options.requires_login {
+                // An older proxy checks no login, so the name must look down to it.
                 name.login = Some(NameLogin {
                     name_id: published.id.0,
                     is_down: std::mem::replace(&mut name.is_down, true),

@@ -1,5 +1,5 @@
-//! Holds an agent back until it has proved that it has its host's data directory, and proposes what it
-//! says about its marks and disks. `nube_state::cluster::node::data` has the rules.
+//! Holds an agent back until it has proved that it has its host's data directory, and proposes its
+//! reports of marks and disks. `nube_state::cluster::node::data` has the rules.
 
 use nube_proto::agent::v1::{DataProof, DiskPresence};
 use nube_state::cluster::node::data::{self, Fault, Proof};
@@ -68,7 +68,7 @@ impl AgentSession {
         self.proving_host(state).is_none() || (self.data.is_some() && self.fault(state).is_none())
     }
 
-    /// Proposes the directory's fault, unless it is recorded.
+    /// Proposes the fault of the data directory, unless the state already has it.
     pub(super) fn report_fault(&mut self, state: &State, out: &mut Vec<Output>) {
         let recorded = state.nodes.get(&self.node).and_then(Node::data_fault);
         if let Some(fault) = self.fault(state).filter(|fault| Some(*fault) != recorded)
@@ -98,7 +98,7 @@ impl AgentSession {
         Some(Command::ConfirmMark(self.node, agent_epoch, mark))
     }
 
-    /// Returns the number of marks after which the agent should add one now.
+    /// Returns the number of the agent's newest mark, or 0 without one, if it should add the next now.
     pub(super) fn due_renewal(&self, state: &State) -> Option<u64> {
         let host = self.proving_host(state)?;
         let report = self.data.as_ref()?;

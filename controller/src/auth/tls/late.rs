@@ -19,7 +19,7 @@ const LATE_S_MAX: u64 = 400 * 86_400;
 #[derive(Debug)]
 pub struct LateAgents {
     pub authorities: Arc<Authorities>,
-    /// The verifier at the start. It answers what a rotation does not change.
+    /// The verifier from the controller's start. It serves the methods that do not depend on the CA.
     pub first: Arc<dyn ClientCertVerifier>,
     pub cluster_id: String,
 }
@@ -41,7 +41,8 @@ impl ClientCertVerifier for LateAgents {
         let agent = claimed.filter(|claimed| claimed.role == Role::Agent);
         let now_s = now.as_secs();
         let nearest_s = agent.map(|claimed| now_s.min(claimed.expires_s).max(claimed.begins_s));
-        // One that is not valid yet is from no discarded disk, however far the clock was off.
+        // The limit guards against certificates from discarded disks, so it applies only to expired
+        // ones. One that is not valid yet comes from a wrong clock.
         let at_s = nearest_s.filter(|seconds| now_s.saturating_sub(*seconds) <= LATE_S_MAX);
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s.unwrap_or(now_s)));
         authority.verifier.verify_client_cert(leaf, chain, at)

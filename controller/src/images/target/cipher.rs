@@ -12,7 +12,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 
 use crate::images::blob::BlobError;
 
-/// This is part of the format.
+/// A change of this size would make existing backups unreadable.
 const CHUNK_BYTES: usize = 256 << 10;
 const SALT_BYTES: usize = 32;
 

@@ -124,7 +124,7 @@ fn target(state: &State, operation: &Operation) -> BackupTarget {
     target
 }
 
-/// Refuses the copy of a file that was cut short, which would take the place of the good backups.
+/// Refuses the backup of a truncated disk file, because it would make the good backups expire.
 fn check_size(state: &nube_state::State, disk: Origin, copied: Mib) -> Result<(), Status> {
     let nominal = match disk {
         Origin::Instance(id) => state.instances.get(&id).map(|instance| instance.disk),

@@ -19,9 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const LOGIN_PAUSE: Duration = Duration::from_secs(60);
 
 struct Session {
-    /// Other settings start a new session.
+    /// The settings that the transport was built with. A change of them starts a new session.
     server: MailServer,
-    /// It keeps idle connections for a minute.
+    /// The transport keeps idle connections for a minute.
     transport: SmtpTransport,
     refused_at: Option<Instant>,
 }
@@ -48,8 +48,8 @@ pub(super) async fn open(
     hello_name: &str,
 ) -> Result<SmtpTransport, Failure> {
     let transport = transport(context, server, hello_name)?;
-    let tested = transport.clone();
-    let tested = tokio::task::spawn_blocking(move || tested.test_connection()).await?;
+    let probe = transport.clone();
+    let tested = tokio::task::spawn_blocking(move || probe.test_connection()).await?;
     let is_refused = tested.as_ref().is_err_and(|error| error.status().is_some());
     if let Some(session) = current()
         .as_mut()

@@ -25,6 +25,7 @@ impl Amount {
         }
     }
 
+    /// Adds `other` with a factor of 1, and subtracts it with -1.
     fn add(&mut self, other: Self, factor: i64) {
         self.vcpus += other.vcpus * factor;
         self.memory_mib += other.memory_mib * factor;
@@ -99,7 +100,7 @@ pub(super) enum Prospect {
 
 pub(super) struct Outlook<'a> {
     state: &'a State,
-    /// It is worked out at its first use.
+    /// The outlooks are computed on first use, because most rounds need none.
     hosts: Option<BTreeMap<NodeId, HostOutlook<'a>>>,
 }
 
@@ -108,7 +109,8 @@ impl<'a> Outlook<'a> {
         Self { state, hosts: None }
     }
 
-    /// Sets room aside for a group that cannot have it now. Nobody gives way unless that helps all of it.
+    /// Sets room aside for a group that cannot have it now. No instance is made to leave unless the
+    /// whole group then fits.
     pub fn plan(
         &mut self,
         planner: &Planner<'_>,

@@ -25,7 +25,7 @@ pub fn lab(state: &State, lab: &Lab, sees_hosts: bool) -> v1::Lab {
     }
 }
 
-/// Returns each name in the definition or among the members, with what it has on either side.
+/// Pairs the servers in the lab's definition with its instances by name. Either may be missing.
 pub fn servers<'a>(
     state: &'a State,
     lab: &'a Lab,
@@ -66,10 +66,10 @@ pub fn difference(server: Option<&Server>, member: Option<&Instance>) -> String 
             .member()
             .is_some_and(|place| place.digest == server.digest);
     match (member.is_aside(), is_current) {
-(true, _) => "it belongs to another version of the lab, so it starts only by itself; a reset of the lab brings it back".to_owned(),
-(false, true) => String::new(),
-(false, false) => "it differs from the lab's file; a reset of the lab applies the file".to_owned(),
-}
+        (true, _) => "it belongs to another version of the lab, so it starts only by itself; a reset of the lab brings it back".to_owned(),
+        (false, true) => String::new(),
+        (false, false) => "it differs from the lab's file; a reset of the lab applies the file".to_owned(),
+    }
 }
 
 pub fn segment(state: &State, segment: &Segment) -> v1::Segment {

@@ -119,7 +119,7 @@ fn data_fault(state: &State, host: &Node) -> Option<String> {
     ))
 }
 
-/// An older directory takes each disk that it has back to its own time.
+/// Describes what each disk may lose if the host's data directory is an older copy.
 fn rolled_back(state: &State, after_loss: &State, host: &Node) -> Vec<String> {
     let Some(Cause::Older(marked_at)) = host.data_fault().map(|fault| fault.cause) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Converts what is about room: waits, and the devices of types and hosts.
+//! Converts an instance's wait for room, and the devices of types and hosts.
 
 use nube_proto::v1;
 use nube_state::billing::account::project_name;

@@ -71,7 +71,8 @@ pub(super) fn relative_path(path: &str) -> Result<String, String> {
     Ok(parts.join("/"))
 }
 
-/// Makes the folder with the topmost `lab.conf` the top, because an archive usually has one above it.
+/// Makes all paths relative to the folder of the topmost `lab.conf`, because an archive usually wraps
+/// the lab in a folder. Files outside that folder are dropped.
 fn within_lab(folder: Folder) -> Result<Folder, String> {
     let tops = folder
         .keys()
@@ -107,7 +108,7 @@ fn unzip(archive: &LabFile) -> Result<Vec<LabFile>, String> {
     let mut bytes = 0;
     for index in 0..zip.len() {
         let entry = zip.by_index(index).map_err(|error| damaged(&error))?;
-        // Some tools on Windows write its own separator.
+        // Some tools on Windows separate the parts of a path with backslashes.
         let path = entry
             .name()
             .map_err(|error| damaged(&error))?

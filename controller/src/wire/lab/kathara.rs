@@ -33,7 +33,7 @@ const SYSCTLS_WITHOUT_IPV6: [&str; 2] = [
     "net.ipv6.conf.all.disable_ipv6=1",
 ];
 
-/// The daemons read their files as users of their own.
+/// These commands make the copied files readable for the daemons, which run as their own users.
 const OWNERS: &str = "\
 for daemon in frr quagga; do
     [ ! -d /etc/$daemon ] || ! id $daemon >/dev/null 2>&1 || { chown -R $daemon: /etc/$daemon; find /etc/$daemon -type f -exec chmod 640 {} +; }

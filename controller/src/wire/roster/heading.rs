@@ -134,14 +134,14 @@ pub(super) fn choose_header<'a>(
         }
         let mut column = None;
         if heading != Heading::Team || wanted != NO_TEAMS {
-            let (record, found) = find_column(records, &wanted)?;
+            let (record, position) = find_column(records, &wanted)?;
             if header
                 .as_ref()
                 .is_none_or(|header| header.record.number != record.number)
             {
                 header = Some(Header::of(record, SEARCHED_FIELDS_MAX));
             }
-            column = Some((heading, found));
+            column = Some((heading, position));
         }
         if let Some(header) = &mut header {
             let is_replaced =
@@ -155,14 +155,14 @@ pub(super) fn choose_header<'a>(
 
 /// Returns the first row that has this heading, which is in lower case, and its column.
 fn find_column<'a>(records: &'a [Record], wanted: &str) -> Result<(&'a Record, usize), String> {
-    let found = records.iter().find_map(|record| {
+    let location = records.iter().find_map(|record| {
         let (column, _) = record
             .fields
             .iter()
             .find(|(_, field)| field.to_lowercase() == wanted)?;
         Some((record, *column))
     });
-    found.ok_or_else(|| {
+    location.ok_or_else(|| {
         let first_row = records.first().map(Record::line).unwrap_or_default();
         format!(
             "no column has the heading {}; the first row is {}",

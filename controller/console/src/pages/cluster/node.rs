@@ -1,6 +1,7 @@
 //! Hosts: their capacity, and draining them for maintenance.
 
 mod device;
+
 use nube_client::error::Result;
 use nube_present::health::Check;
 use nube_present::resource::cluster::{node, operation};

@@ -26,7 +26,7 @@ use crate::visit::{Role, Visit};
 
 const TITLE: &str = "Labs";
 const LIST: &str = "/labs";
-/// The end of a start script changes no record.
+/// A lab's page also refreshes by time, because the end of a start script changes no record.
 const REFRESH_SECONDS: u32 = 10;
 
 pub fn routes() -> Vec<Route> {
@@ -219,10 +219,14 @@ async fn control(visit: Visit, action: LabAction) -> Result<Done> {
 async fn snapshot_form(visit: Visit) -> Result<Form> {
     let lab = get(&visit).await?;
     let command = Command::new("snapshot create").option("--lab", &lab.name);
-    let memory = Field::checkbox("memory", "With the memory of its VMs").help("Their programs and connections then continue in each copy, with the secrets that they hold.").flag("--memory");
+    let memory = Field::checkbox("memory", "With the memory of its VMs")
+        .help("Their programs and connections then continue in each copy, with the secrets that they hold.")
+        .flag("--memory");
     Ok(Form::new(format!("Take a snapshot of {}", lab.name), "Take snapshot", command)
-.summary("Saves all servers. The snapshot appears as a lab that a class can start from. Its storage is billed.")
-.parent(&lab.name, path(&lab)).field(Field::new_name("exercise-2")).field(memory))
+        .summary("Saves all servers. The snapshot appears as a lab that a class can start from. Its storage is billed.")
+        .parent(&lab.name, path(&lab))
+        .field(Field::new_name("exercise-2"))
+        .field(memory))
 }
 
 async fn snapshot(visit: Visit) -> Result<Done> {

@@ -129,7 +129,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let students = students(&visit).await?;
     let class = present::classes(&students).pop().unwrap_or_default();
     let name = &class.name;
-    let term = calls::get_or_empty(&visit.client, name).await?;
+    let coursework = calls::get_or_empty(&visit.client, name).await?;
     let mut page = heading(&visit, name);
     if visit.has(Role::Admin) {
         page = page
@@ -137,7 +137,7 @@ async fn show(visit: Visit) -> Result<Page> {
             .button(Button::new("Change the template", path(name, "/template")))
             .button(Button::new("Update the roster", path(name, "/roster")).primary());
     }
-    page.cards.extend(exam::notice(&term));
+    page.cards.extend(exam::notice(&coursework));
     let mut people = students.iter().flat_map(|student| &student.people);
     if people.any(|person| !person.invitation_url.is_empty()) {
         let text = "These invitations were not mailed. Give each person only their own link, because \
@@ -170,7 +170,7 @@ async fn show(visit: Visit) -> Result<Page> {
             .with(help)
             .with(table),
     );
-    page.cards.extend(removed(&visit, &term));
+    page.cards.extend(removed(&visit, &coursework));
     Ok(page.command(Command::new("class show").argument(name)))
 }
 
@@ -232,6 +232,7 @@ async fn students_field(visit: &Visit, label: &str) -> Result<Field> {
         .advanced())
 }
 
+/// Returns the card of the students who have left the roster, and whose projects are still kept.
 fn removed(visit: &Visit, class: &v1::Class) -> Option<Card> {
     let row = |child: &Child| {
         let delete = with_query(

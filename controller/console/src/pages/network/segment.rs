@@ -96,11 +96,11 @@ async fn segments(visit: &Visit) -> Result<Vec<Segment>> {
 
 async fn delete_form(visit: Visit) -> Result<Form> {
     let id = visit.parameter("id");
-    let found = segments(&visit)
+    let segment = segments(&visit)
         .await?
         .into_iter()
         .find(|segment| segment.id == id);
-    let name = found.map_or(id, |segment| segment.name);
+    let name = segment.map_or(id, |segment| segment.name);
     Ok(Form::new(
         format!("Delete {name}"),
         "Delete the segment",
@@ -188,7 +188,8 @@ pub fn card<'a>(visit: &Visit, instances: impl Iterator<Item = &'a Instance>) ->
     )
 }
 
-/// Returns the card for an instance's own page, from which one outside a lab can get an interface.
+/// Returns the card of cables for an instance's own page. For an instance outside a lab, it also
+/// offers to add an interface.
 pub async fn card_of(visit: &Visit, instance: &Instance) -> Result<Option<Card>> {
     let card = card(visit, [instance].into_iter());
     if !instance.lab_id.is_empty() || !visit.has(Role::Member) {

@@ -85,7 +85,8 @@ fn form(name: &str, label: &str, subcommand: &'static str, warning: &str) -> For
     .danger()
 }
 
-/// Returns the name of the lab's snapshot for one of its parts, which are restored and deleted together.
+/// Returns the snapshot's name, or that of the lab's snapshot if it is a part of one. Such parts are
+/// restored and deleted together.
 fn whole_name(snapshot: &Snapshot) -> &str {
     match snapshot.lab_snapshot.as_str() {
         "" => &snapshot.name,
@@ -97,7 +98,7 @@ fn lab_field(snapshot: &Snapshot) -> Field {
     Field::new(Control::Hidden, "lab_snapshot", "").initially(&snapshot.lab_snapshot)
 }
 
-/// Returns what the form names. It is not looked up, so that a deletion can be submitted again.
+/// Returns the snapshot that the form names, without a lookup, so that a deletion can be repeated.
 fn reference(visit: &Visit) -> String {
     match visit.get("lab_snapshot") {
         name if name.is_empty() => visit.parameter("id"),

@@ -18,7 +18,7 @@ use crate::route::Route;
 use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table};
 use crate::visit::Visit;
 
-/// Each upload is held in memory, with its archive.
+/// Limits the uploads at a time, because each is held in memory together with its archive.
 static UPLOADS: Semaphore = Semaphore::const_new(4);
 /// The largest handout arrives in this time at 1 Mbit/s.
 const UPLOAD_MAX: Duration = Duration::from_secs(10 * 60);

@@ -41,7 +41,8 @@ impl Archive {
     }
 
     /// Adds the contents of a ZIP file, and returns the name of their top entry. Several entries go
-    /// into `folder`, because the server warns of overwritten answers by that one name.
+    /// into `folder`, because the API knows a handout by one name, and uses that name to warn
+    /// before it overwrites the students' answers.
     fn add_zip(&mut self, file: &[u8], folder: &str) -> Result<String> {
         let damaged = |error: &dyn std::fmt::Display| {
             Error::usage(format!("The ZIP file cannot be read: {error}."))
