@@ -242,7 +242,7 @@ pub fn review_published_name(_: &v1::PublishNameRequest, applied: &Applied<'_>) 
         && let Some(published) = state.published_names.get(&PublishedNameId(*id))
     {
         let shown = convert::published_name::published_name(state, published);
-        if !login::if_name_would_bypass_it(state, published) {
+        if !login::if_name_bypasses_login(state, published) {
             if_name_is_blocked(state, published.project, &shown);
         }
         if shown.custom && shown.url.starts_with("http:") {
@@ -322,7 +322,7 @@ fn if_port_is_blocked(state: &State, project: ProjectId, port: &v1::ExposedPort)
 }
 
 fn if_name_is_blocked(state: &State, project: ProjectId, published: &v1::PublishedName) {
-    login::if_it_is_bypassed(state, project, published);
+    login::if_login_is_bypassed(state, project, published);
     if_path_is_blocked(
         state,
         project,

@@ -152,6 +152,7 @@ fn warn_of_plain_backups(old: Option<&Plan>, new: &Plan) {
     }
 }
 
+/// Warns if the controller's systemd unit does not let it write to the target directory.
 async fn warn_of_unit(target: String) {
     let Ok(Location::Directory(directory)) = Location::parse(&target) else {
         return;

@@ -11,8 +11,7 @@ use nube_state::cluster::member::RemoveMember;
 use nube_state::cluster::trust::Ceiling;
 use nube_state::cluster::{clock, member};
 use nube_state::{Accelerator, Command, InstanceState, Isolation, JoinRole, Outcome, State, codec};
-use nube_types::Mib;
-use nube_types::Name;
+use nube_types::{Mib, Name};
 use tonic::{Request, Response, Status};
 
 use super::join::{redeem, token};

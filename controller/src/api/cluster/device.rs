@@ -36,6 +36,7 @@ fn address(text: &str) -> Result<String, Status> {
     }
 }
 
+/// Builds the command that offers a device. A request without a name withdraws the device.
 pub fn command(
     context: &Context,
     state: &State,

@@ -21,7 +21,8 @@ use crate::context::{SharedContext, keys};
 use crate::replica::view::View;
 use crate::wire::{Reply, status};
 
-/// A rotation after a leak counts as interrupted for this long. Later, its file is taken for a mistake.
+/// For this long after a rotation with `--leaked`, a call with the same file counts as a retry.
+/// Later, it is refused as a mistake.
 const REPEAT_MAX_MS: u64 = 3_600_000;
 /// The leader confirms within this time that all controllers have changed their CA.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(8);
@@ -51,6 +52,7 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, Status> {
     Ok(bytes.into())
 }
 
+/// Returns the next step for a host that still depends on the old CA.
 fn host_step(rotation: Rotation, host: &nube_state::Node) -> String {
     let name = &host.facts.name;
     let join_again =
@@ -89,7 +91,8 @@ fn check_repeat(state: &State) -> Result<(), Status> {
 }
 
 impl Service {
-    /// Gives the controllers time to change their CA, because this call follows that one at once.
+    /// Waits for the controllers to change their CA, because the secret is often rotated right
+    /// after the CA.
     async fn await_controllers(&self) {
         let is_changing = || {
             let rotation = ca::unfinished(&self.context.views.now());
@@ -252,7 +255,7 @@ impl RotationService for Service {
             new.id()
         };
         let begin = |_: &State| {
-            // A retry gets its first answer, and does not come here.
+            // `mutate` answers a retry from its stored outcome, so this is a second rotation.
             if !is_after_leak && ca::unfinished(&state).is_some() {
                 return Err(status::from_refusal(&ca::already_begun()));
             }

@@ -120,8 +120,8 @@ impl Session {
         }
     }
 
-    /// Returns when an exam begins, or the instance is held asleep, which would leave the client
-    /// waiting without a word.
+    /// Returns the error that ends the session when an exam begins or the instance is held asleep.
+    /// The client of a held instance would otherwise wait without an explanation.
     async fn interruption(&self) -> Status {
         loop {
             tokio::time::sleep(POLL_EVERY).await;

@@ -29,7 +29,7 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-/// Returns the end of a sentence about a container that cannot configure its network.
+/// Explains that the project's containers may not configure their network, and how to allow it.
 pub fn why_not_allowed(state: &State, project: ProjectId) -> String {
     let name = account::project_name(state, child::payer(state, project));
     format!(
@@ -213,7 +213,7 @@ impl LabService for Service {
         let state = self.context.read().await?;
         let is_of_class = resolve::owned::<Lab>(&state, permit.project, &change.lab)
             .is_ok_and(|lab| lab.own_definition.is_none());
-        // The teacher may have enlarged the lab, and that grants its quota.
+        // If the teacher has enlarged the lab, the student's quota grows with it.
         if is_of_class
             && change.action() == v1::LabAction::Reset
             && let Some(fitting) =

@@ -30,7 +30,7 @@ const WAIT_MS_MAX: u32 = 10 * 60 * 1000;
 const SSH_PORT: u32 = 22;
 /// A connection waits this long for its VM's turn in the queue, as while another VM is being saved.
 const QUEUE_PATIENCE: Duration = Duration::from_secs(5);
-/// It waits this long for a VM that has its room, and is moving or waking.
+/// A connection waits this long for a VM that has its room, and is moving or waking.
 const WAKE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Finds an instance on a linearizable view. One that is being deleted counts as not found.
@@ -88,13 +88,11 @@ pub(crate) async fn find_awake(
             return Ok(instance.clone());
         }
         let is_queued = instance.wait().is_some() && !is_moving;
-        if begun.elapsed()
-            > if is_queued {
-                QUEUE_PATIENCE
-            } else {
-                WAKE_PATIENCE
-            }
-        {
+        let patience = match is_queued {
+            true => QUEUE_PATIENCE,
+            false => WAKE_PATIENCE,
+        };
+        if begun.elapsed() > patience {
             let why =
                 convert::room::why_waiting(&state, instance, queue::ahead_of(&state, instance));
             let text = format!(

@@ -30,7 +30,7 @@ use crate::wire::{Reply, field, status, timetable};
 
 const FOLDER_DEFAULT: &str = "/root";
 const HANDOUT_NAME_BYTES_MAX: usize = 255;
-/// A longer extra lesson is taken for a mistyped date.
+/// An extra lesson that ends later than this is refused, because its date is probably mistyped.
 const OPEN_DAYS_MAX: u64 = 31;
 
 pub struct Service {
@@ -40,10 +40,9 @@ pub struct Service {
 /// Finds a class of the caller's project. To an assistant, the others look as if they did not exist.
 fn find(state: &State, caller: &Caller, name: &str) -> Result<Class, Status> {
     let valid_name = field::host_name("class_name", name)?;
-    let found = caller
+    caller
         .may_reach_class(state, name)
-        .then(|| class::find(state, caller.project, &valid_name).ok());
-    found
+        .then(|| class::find(state, caller.project, &valid_name).ok())
         .flatten()
         .ok_or_else(|| status::not_found("class", name))
 }
@@ -119,7 +118,8 @@ fn check_replaces_nothing(state: &State, class: &Class, handout: &Handout) -> Re
     Err(status::precondition("WOULD_REPLACE", text))
 }
 
-/// Keeps a change of only the end from beginning a planned exam.
+/// Refuses a request without a beginning while an exam is planned, because it would start that exam
+/// at once.
 fn check_beginning(
     state: &State,
     class: &Class,
@@ -167,7 +167,8 @@ fn warn_of_closed_hours(class: &Class, exam: &Exam, now: TimestampMs) {
     }
 }
 
-/// Warns that a class without hours has no claim on the room that it has shared.
+/// Warns that a class which gives up its hours also gives up its claim on the room that it shares
+/// with other classes.
 fn warn_of_other_lessons(state: &State, class: &Class) {
     let with_hours = state.classes.iter().filter(|class| class.hours.is_some());
     if class.hours.is_some() && with_hours.count() > 1 {

@@ -79,7 +79,7 @@ pub fn why_closed(
     (exposed_port::is_blocked(&path) && !is_open_to_some).then_some(path.summary)
 }
 
-/// Also returns whether the rules that block the path let other addresses in.
+/// Explains a path, and returns whether the rules that block it let other addresses in.
 fn follow(
     state: &State,
     project: ProjectId,

@@ -29,10 +29,10 @@ pub struct Service {
 
 /// Returns the index of the further interface with this name, among the first `count`.
 fn position(instance: &Instance, name: &str, count: usize) -> Result<u8, Status> {
-    let found = (0..)
+    let matching = (0..)
         .take(count)
         .find(|position| instance.interface_name(usize::from(*position)) == name);
-    found.ok_or_else(|| {
+    matching.ok_or_else(|| {
         let names = Vec::from_iter(
             (0..instance.interfaces().len()).map(|position| instance.interface_name(position)),
         );

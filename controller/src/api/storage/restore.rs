@@ -114,8 +114,8 @@ async fn lacking_disks(
     let mut gone = lacking.iter().filter(|disk| !is_held_open(state, **disk));
     let is_reported = gone.all(|disk| missing.contains(disk))
         && missing.iter().all(|disk| lacking.contains(disk));
-    // Such an agent reports within seconds. Until then, a plan would leave out a disk that has just
-    // gone, or replace one that has just come back.
+    // An agent with `ProvesData` reports its disks within seconds. Until then, a plan would leave
+    // out a disk that has just gone, or replace one that has just come back.
     if !has_fault && !is_reported && host.can(Ability::ProvesData) {
         let name = &host.facts.name;
         let text = format!("{name} has not yet reported which disks it has; try again");

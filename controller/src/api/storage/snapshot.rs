@@ -8,25 +8,21 @@ pub(super) mod restore;
 use nube_proto::host::is_older_qemu;
 use nube_proto::v1;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
-use nube_state::Node;
 use nube_state::command::RegisterImage;
 use nube_state::compute::lab::Lab;
 use nube_state::storage::snapshot::memory::Memory;
 use nube_state::storage::snapshot::{self, CreateSnapshot};
-use nube_state::{Command, Instance, Kind, Refusal, Snapshot, State, label};
-use nube_types::{ImageId, ProjectId, SnapshotId};
-use nube_types::{LabId, Name};
+use nube_state::{Command, Instance, Kind, Node, Refusal, Snapshot, State, label};
+use nube_types::{ImageId, LabId, Name, ProjectId, SnapshotId};
 use tonic::{Request, Response, Status};
 
 use super::image::create;
-
 use crate::api::compute::{instance, stream};
 use crate::api::mutate::{self, Done, mutate};
 use crate::api::resolve;
 use crate::api::warning;
 use crate::auth;
 use crate::context::SharedContext;
-
 use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service {
@@ -39,7 +35,7 @@ fn find_lab<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a 
     named.filter(|lab| !snapshot::lab::parts(state, lab).is_empty())
 }
 
-/// Refuses the name of a snapshot, or of a lab's.
+/// Refuses a name that a snapshot of an instance or of a lab already has.
 fn check_name(state: &State, project: ProjectId, name: &Name) -> Result<(), Status> {
     let is_taken = snapshot::of_project(state, project).any(|snapshot| snapshot.name == *name)
         || find_lab(state, project, name.as_str()).is_some();

@@ -14,7 +14,6 @@ use nube_proto::v1::instance_service_server::InstanceService;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
 use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::task_service_server::TaskService;
-
 use nube_state::cluster::operation::task::TaskKind;
 use nube_state::compute::lab::{self, Lab};
 use nube_types::RequestId;

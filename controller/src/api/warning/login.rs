@@ -9,7 +9,7 @@ use nube_types::ProjectId;
 use super::{add, path};
 
 /// Warns if a port that requires a login can also be reached without one.
-pub fn if_it_is_bypassed(state: &State, project: ProjectId, published: &v1::PublishedName) {
+pub fn if_login_is_bypassed(state: &State, project: ProjectId, published: &v1::PublishedName) {
     let Ok(own) = crate::api::network::published_name::resolve(state, project, &published.id)
     else {
         return;
@@ -44,7 +44,7 @@ pub fn if_it_is_bypassed(state: &State, project: ProjectId, published: &v1::Publ
 }
 
 /// Warns of a public name for a port that another name protects. Returns whether it has warned.
-pub fn if_name_would_bypass_it(state: &State, published: &PublishedName) -> bool {
+pub fn if_name_bypasses_login(state: &State, published: &PublishedName) -> bool {
     let mut of_target = published_name::owned_by(state, published.target.key());
     let protected =
         of_target.find(|other| other.port == published.port && other.options().requires_login);

@@ -37,8 +37,8 @@ pub fn is_image_of(image: &Image, held: &HeldInstance) -> bool {
         && layer.unwrap_or_default() == held.layer_sha256
 }
 
-/// Returns what to do about a copy on a host where the state does not place the disk. Only a copy
-/// with nothing of its own is spare. `may_replace` means that the state can take it for the one in use.
+/// Classifies a copy on a host where the state does not place the disk. A copy is spare only if the
+/// one in use has all of its data. `may_replace` means that it could be adopted in that one's place.
 fn stray_difference(relation: Option<Relation>, may_replace: bool) -> DifferenceKind {
     match relation {
         Some(Relation::Same | Relation::Older) => DifferenceKind::SpareCopy,
@@ -87,8 +87,8 @@ fn copy_difference(
     }
 }
 
-/// Compares an instance whose disk's file is gone with the state. It is no copy, but if the instance
-/// no longer exists, only a discard removes its directory.
+/// Classifies an instance's directory that has lost its disk file. It does not count as a copy, but
+/// if the instance no longer exists, only a discard removes it.
 fn leftover_difference(state: &State, id: InstanceId) -> Option<DifferenceKind> {
     match state.instances.get(&id) {
         None => Some(DifferenceKind::Unknown),

@@ -7,7 +7,7 @@ use nube_state::{AccessRole, Project, State};
 
 const NAMES_MAX: usize = 50;
 
-/// Returns what the thief of a controller's disk has, and Nube cannot replace.
+/// Returns the operator's steps for the stolen secrets that Nube cannot replace by itself.
 pub fn steps(state: &State) -> Vec<String> {
     let site = site::current(state);
     let has_bucket =
@@ -89,6 +89,7 @@ fn new_keys(state: &State) -> Option<String> {
     ))
 }
 
+/// Joins at most [`NAMES_MAX`] names, or returns `None` if there are none.
 fn list(mut names: Vec<String>) -> Option<String> {
     if names.len() > NAMES_MAX {
         let more = names.split_off(NAMES_MAX).len();

@@ -12,7 +12,7 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::status;
 
-/// Both outputs fit into one message, also in base64.
+/// The limit for each of the two outputs, so that both fit into one message, even in base64.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 const SECONDS_DEFAULT: u32 = 60;
 const SECONDS_MAX: u32 = 600;
@@ -66,7 +66,7 @@ pub async fn run(
         Ok::<_, Status>(None)
     };
     let exit = match tokio::time::timeout(Duration::from_secs(seconds.into()), until_exit).await {
-        // Clients repeat a call that was unavailable.
+        // Clients retry after `Unavailable`, which would run the command twice.
         Ok(Err(status)) if status.code() == Code::Unavailable => {
             return Err(Status::aborted(status.message()));
         }

@@ -16,12 +16,13 @@ use crate::context::Context;
 use crate::wire::lab::{Description, ImageChoice, Machine, Place, Size, script};
 use crate::wire::{convert, status};
 
-/// The image that stands for these two of Kathará's, unless the operator names another.
+/// Maps Kathará's image names to Nube's images, unless the operator has mapped them otherwise.
 const DEFAULT_IMAGES: [(&str, &str); 2] = [
     ("kathara/base", "network-lab"),
     ("kathara/frr", "network-lab"),
 ];
 
+/// A lab's parsed files, whose names of images and types are not resolved yet.
 pub struct Source {
     pub name: Name,
     description: Description,
@@ -81,8 +82,8 @@ fn invalid(rule: String) -> Status {
     status::invalid("files", rule)
 }
 
-/// Puts the place in front of an error's message.
-fn at(place: &Place) -> impl Fn(Status) -> Status {
+/// Returns a function that prefixes an error's message with its place in the lab's files.
+fn located_at(place: &Place) -> impl Fn(Status) -> Status {
     move |error| {
         Status::with_details(
             error.code(),
@@ -133,7 +134,7 @@ pub fn image_names(state: &State) -> BTreeMap<String, String> {
     names
 }
 
-/// Removes what Docker adds to a name by default.
+/// Removes Docker's default registry and tag from an image name.
 pub fn short_image_name(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_suffix(":latest").unwrap_or(name)
@@ -234,7 +235,7 @@ fn server(
     idle_sleep_s: Option<u32>,
 ) -> Result<Server, Status> {
     let (choice, image_place) = &machine.image;
-    let image = image(state, project, choice).map_err(at(image_place))?;
+    let image = image(state, project, choice).map_err(located_at(image_place))?;
     let (size, size_place) = &machine.size;
     let user_data = user_data(machine, image)?;
     let links = Vec::from_iter(machine.links.iter().map(|(link, _)| link.clone()));
@@ -255,7 +256,8 @@ fn server(
     Ok(Server {
         name: machine.name.clone(),
         image: image.id,
-        instance_type: instance_type(state, project, image, size).map_err(at(size_place))?,
+        instance_type: instance_type(state, project, image, size)
+            .map_err(located_at(size_place))?,
         links,
         is_confined: machine.is_confined,
         naming: machine.naming,

@@ -24,7 +24,8 @@ pub enum Servers {
     LaunchedOrReset,
 }
 
-/// Without a definition, the lab keeps its own or gets that of its class.
+/// Builds the command that creates or updates a lab. Without a definition, the lab keeps its own or
+/// gets that of its class.
 pub fn command(
     context: &Context,
     state: &State,

@@ -5,7 +5,7 @@ use nube_state::InstanceType;
 
 use super::ValidatedLaunch;
 
-/// Returns nothing for instances that keep their room.
+/// Explains when the instances may have to wait. The note is empty if they keep their room.
 pub fn room_note(launch: &ValidatedLaunch, must_wait: bool) -> String {
     if launch.running_size.is_none() {
         return String::new();

@@ -78,7 +78,8 @@ pub fn check_room_for_all(
     let hosts = Hosts::default();
     let mut hosts = hosts.at(state);
     for launch in launches {
-        // A class with hours needs its vCPUs and memory only for its lessons, and devices go round.
+        // A class with hours needs its vCPUs and memory only for its lessons, and VMs with
+        // devices take turns.
         let may_wait = has_hours || launch.size.devices.is_some();
         let request = if may_wait {
             only_disk(launch)
@@ -122,9 +123,14 @@ fn place_among(
     }
 }
 
-/// Returns whether the host has what the scheduler does not know of: the devices now, or for a request
-/// without memory all that the instance needs to run, once its turn has come.
-fn has_rest(state: &State, host: &Node, launch: &ValidatedLaunch, request: &Request) -> bool {
+/// Checks the needs that the scheduler does not see. An instance that starts now needs free devices.
+/// One that will wait requests only disk space, and needs a host that is large enough to run it.
+fn meets_other_needs(
+    state: &State,
+    host: &Node,
+    launch: &ValidatedLaunch,
+    request: &Request,
+) -> bool {
     let need = launch.size.devices.as_deref();
     match launch.running_size {
         Some(running) if request.memory == Mib(0) => room::could_fit(host, running, need),
@@ -132,8 +138,8 @@ fn has_rest(state: &State, host: &Node, launch: &ValidatedLaunch, request: &Requ
     }
 }
 
-/// Returns the hosts on which an instance that keeps its room would take that of a lesson. It returns
-/// none if that is so on all, so that [`lessons::check`] names the lesson.
+/// Returns the hosts on which an instance that keeps its room would take the room of a lesson. If
+/// that is true of every host, the result is empty, so that [`lessons::check`] names the lesson.
 fn needed_for_lessons(state: &State, launch: &ValidatedLaunch) -> BTreeSet<NodeId> {
     if launch.running_size.is_some() || launch.node.is_some() || !lessons::exist(state) {
         return BTreeSet::new();
@@ -176,7 +182,7 @@ fn place_once(
                 .saved_memory
                 .as_deref()
                 .is_none_or(|memory| can_resume(node, memory))
-            && has_rest(state, node, validated, request)
+            && meets_other_needs(state, node, validated, request)
             && (!needs_long_lease || node.can(Ability::Restores))
     };
     let is_limited = skips_unsuitable

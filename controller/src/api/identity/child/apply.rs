@@ -15,8 +15,7 @@ use nube_state::{AccessRole, Command, Outcome, Quota, State};
 use nube_types::{NetworkId, OperationId, ProjectId};
 use tonic::{Code, Status};
 
-use super::control;
-use super::control::Start;
+use super::control::{self, Start};
 use super::plan::{Action, Plan, Seating, Step};
 use crate::api::mutate::{Change, Done, mutate};
 use crate::auth::Permit;
@@ -102,7 +101,7 @@ impl Run<'_> {
         mutate(self.context, &step, self.permit, |state| Ok(command(state))).await
     }
 
-    /// Gives the class the hours of its plan. It exists from its first seat on.
+    /// Gives the class the hours of its plan. This does nothing until the class has its first seat.
     async fn set_hours(&self, plan: &Plan) -> Result<(), Status> {
         let state = self.context.views.now();
         let exists = class::seats(&state, plan.spec.parent, &plan.spec.class)
@@ -177,7 +176,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Adds those who leave in this step to the teams that later steps would give them.
+    /// Adds the people who leave a team in this step to their new teams first. They would lose
+    /// their login if no team listed them in between.
     async fn list_in_new_teams(&self, plan: &Plan, step: &Step) -> Result<(), Status> {
         for later in &plan.steps {
             let Action::Update { project, .. } = later.action else {

@@ -119,8 +119,8 @@ fn warn_of_deadline(state: &State, project: ProjectId) {
     }
 }
 
-/// Returns no command for a server that was not reset since the given time, so that a whole class can
-/// return to it.
+/// Returns the commands that undo the resets since `since_ms`, or the last reset if that is 0.
+/// A server that was not reset since then is skipped, so that a whole class can return to one time.
 fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Vec<Command>, Status> {
     // A lab's last reset may have left some of its servers alone.
     let last_of_lab =
@@ -229,7 +229,8 @@ fn reset(
     Ok(commands)
 }
 
-/// A server that the class's lab no longer has is stopped, or deleted if disks are not kept.
+/// Returns the commands that reset the child's lab. A server that the class's lab no longer has is
+/// stopped, or deleted if disks are not kept.
 fn reset_lab(
     context: &Context,
     state: &State,

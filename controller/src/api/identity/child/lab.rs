@@ -24,8 +24,8 @@ use crate::wire::status;
 
 /// Returns the quota that instances of these types fill.
 pub fn quota_for<'a>(sizes: impl IntoIterator<Item = &'a InstanceType>) -> Quota {
-    let each = sizes.into_iter().map(Quota::of_instance);
-    each.fold(Quota::NONE, |sum, one| sum.plus(&one))
+    let quotas = sizes.into_iter().map(Quota::of_instance);
+    quotas.fold(Quota::NONE, |sum, quota| sum.plus(&quota))
 }
 
 fn definition(state: &State, child: ProjectId) -> Option<&Definition> {
@@ -95,10 +95,10 @@ fn needed(state: &State, child: &Child) -> Result<Quota, Status> {
     }
 
     // A class that had one server for each student keeps those when it gets a lab.
-    let single = resolve::instance(state, id, super::control::INSTANCE_NAME).ok();
-    let single =
-        single.filter(|server| copy.is_none_or(|copy| server.created_at < copy.created_at));
-    let of_single = single.and_then(|server| {
+    let earlier_server = resolve::instance(state, id, super::control::INSTANCE_NAME)
+        .ok()
+        .filter(|server| copy.is_none_or(|copy| server.created_at < copy.created_at));
+    let earlier_quota = earlier_server.and_then(|server| {
         let size = state
             .instance_types
             .get(&child.seat.as_ref()?.instance_type)?;
@@ -112,8 +112,8 @@ fn needed(state: &State, child: &Child) -> Result<Quota, Status> {
         });
         Some(Quota::of_instance(&server.reserved()).at_most(&granted))
     });
-    let each = by_server.into_values().chain(of_single);
-    Ok(each.fold(Quota::NONE, |sum, one| sum.plus(&one)))
+    let quotas = by_server.into_values().chain(earlier_quota);
+    Ok(quotas.fold(Quota::NONE, |sum, quota| sum.plus(&quota)))
 }
 
 /// Returns the command that fits the child to the class's lab, unless it fits already.
@@ -192,10 +192,10 @@ pub async fn launch<T: Sync>(
     start: Start,
 ) -> Result<(), Status> {
     let state = context.read().await?;
-    let room = fitting(&state, in_child.project)?;
+    let quota_update = fitting(&state, in_child.project)?;
     let admission = context.pace.admit(&state, permit.project);
     drop(state);
-    if let Some(command) = room {
+    if let Some(command) = quota_update {
         mutate(context, &change.aside(), permit, |_| Ok(command.clone())).await?;
         warning::add("quotas or allowed types were raised to fit the class's lab");
     }

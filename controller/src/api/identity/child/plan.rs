@@ -142,8 +142,9 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Deletions make room, and a removal must not wait for a step that may fail. But a student who
-    /// changes teams keeps their login only if the new team lists them before the old one drops them.
+    /// Deletions come first because they make room, and removals because they must not wait for a
+    /// step that may fail. The removal of a seat whose people are still on the roster comes last:
+    /// they keep their login only if their new team lists them before the old one drops them.
     fn order_steps(&mut self) {
         let people = self.spec.seats.iter().flat_map(|seat| &seat.people);
         let listed = BTreeSet::from_iter(people.map(|person| &person.email));

@@ -29,27 +29,27 @@ const LATE_MS: u64 = 15 * 60_000;
 const NOTES_PER_STUDENT_MAX: usize = 100;
 
 /// One server of a student.
-struct Student {
+struct StudentServer {
     /// The name of the student's folder in the archive.
     name: String,
-    /// The server's name in its lab, which is that of a folder in the student's. It may be empty.
+    /// The server's name in its lab, which names a subfolder. It is empty in a class without a lab.
     server: String,
     /// The error says why there is no backup.
     backup: Result<Backup, String>,
-    /// It names the disk that a reset had replaced shortly before the deadline.
+    /// Names the backup of the last disk that a reset had replaced before the deadline.
     reset_note: Option<String>,
 }
 
 struct Job {
     context: SharedContext,
     collection: Collection,
-    students: Vec<Student>,
+    students: Vec<StudentServer>,
     /// The name of the archive, and of the folder that holds all of it.
     top: String,
     download: Download,
 }
 
-impl Student {
+impl StudentServer {
     /// Returns the folders that lead from the archive's top to its files.
     fn folders(&self) -> Vec<&str> {
         let folders = [self.name.as_str(), &self.server].into_iter();
@@ -71,7 +71,7 @@ fn backup_of(state: &State, submission: &Submission) -> Result<Backup, String> {
     }
 }
 
-fn students(state: &State, class: &Class, collection: &Collection) -> Vec<Student> {
+fn students(state: &State, class: &Class, collection: &Collection) -> Vec<StudentServer> {
     let mut students = Vec::new();
     let mut names = BTreeSet::new();
     for child in class::seats(state, class.parent, &class.name) {
@@ -108,7 +108,7 @@ fn students(state: &State, class: &Class, collection: &Collection) -> Vec<Studen
                     backup.name
                 )
             });
-            students.push(Student {
+            students.push(StudentServer {
                 name: name.clone(),
                 server: server.to_owned(),
                 backup,
@@ -174,7 +174,7 @@ impl Job {
                 Err(cause) => missing.push(format!("{name}: {}{note}", cause.trim())),
             }
         }
-        let is_container = |student: &Student| {
+        let is_container = |student: &StudentServer| {
             student
                 .backup
                 .as_ref()
@@ -204,7 +204,7 @@ impl Job {
     /// error ends the download.
     async fn copy(
         &mut self,
-        student: &Student,
+        student: &StudentServer,
         backup: &Backup,
         entries_max: usize,
     ) -> Result<Result<String, String>, Status> {

@@ -52,7 +52,7 @@ pub fn for_student(context: &Context, state: &State, caller: &Caller) -> Option<
     let class = class::find(state, child.parent, &child.seat.as_ref()?.class).ok()?;
     let mut message = for_seats(context, state, caller, &class, &[child]);
     message.handouts.retain(|handout| handout.recipients > 0);
-    // A student has no need to know where the cut is not in force yet.
+    // A student must not learn that their internet access may still be open.
     message
         .exams
         .iter_mut()

@@ -58,7 +58,7 @@ impl Other {
 
 pub(super) struct Verdict {
     pub passes: bool,
-    /// A rule for just these ports lets other addresses in.
+    /// Whether a rule for the packet's protocol and port lets some addresses through.
     pub is_open_to_some: bool,
     pub detail: String,
 }

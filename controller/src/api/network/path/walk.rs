@@ -214,6 +214,7 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Blocks the traffic of an instance that was launched without a way out.
     fn way_out(&mut self, instance: &Instance) -> Step {
         if !instance.is_confined() {
             return Ok(());

@@ -95,7 +95,7 @@ impl Archive {
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Stored)
             .last_modified_time(date(entry.modified_at_ms).unwrap_or_default());
-        // The reader of the archive must be able to open all of it.
+        // The user who unpacks the archive must be able to open every entry.
         let mode = entry.mode & 0o755;
         match entry.kind() {
             BackupFileKind::Folder => self

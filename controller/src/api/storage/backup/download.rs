@@ -27,7 +27,7 @@ pub struct Download {
     has_stalled: bool,
 }
 
-/// What one reader has given.
+/// A summary of the files that were copied from one reader.
 #[derive(Default)]
 pub struct Copied {
     pub files: usize,
@@ -40,7 +40,7 @@ fn archive_fault(error: std::io::Error) -> Status {
 }
 
 impl Download {
-    /// Also returns the client's end.
+    /// Returns a download, and the stream that its client reads.
     pub fn new(is_archive: bool) -> (Self, BoxStream<Part>) {
         let (parts, queue) = mpsc::channel(1);
         let download = Self {
@@ -120,7 +120,7 @@ impl Download {
             archive.add(folder, top).map_err(archive_fault)?;
             copied.files += 1;
         }
-        // The reader enforces its limits with better words, but is not trusted.
+        // The reader enforces these limits too, with clearer errors, but it is not trusted.
         let mut entries = 0;
         while let Some(message) = reader.next().await? {
             entries += usize::from(!matches!(message, Message::Data(_)));

@@ -1,6 +1,5 @@
 //! Lists and downloads the files of a backup.
 
-use super::reader::Wanted;
 use nube_proto::agent::v1::reader_message::Message;
 use nube_proto::v1::{self, BackupFileKind, DownloadBackupFilesResponse as Part};
 use nube_state::Backup;
@@ -10,7 +9,7 @@ use tonic::Status;
 
 use super::archive::safe_name;
 use super::download::Download;
-use super::reader::{ONLY_CHANGES, Reader};
+use super::reader::{ONLY_CHANGES, Reader, Wanted};
 use crate::api::warning;
 use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;

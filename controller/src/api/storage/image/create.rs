@@ -28,10 +28,8 @@ use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::storage::upload;
 use crate::api::warning;
 use crate::auth::{Caller, Permit};
-use crate::context::Context;
-use crate::context::SharedContext;
-use crate::sessions::attach::Up;
-use crate::sessions::attach::{Attached, FromGuest};
+use crate::context::{Context, SharedContext};
+use crate::sessions::attach::{Attached, FromGuest, Up};
 use crate::wire::{field, status};
 
 /// Creates the image, or returns the stored outcome of a retried request.

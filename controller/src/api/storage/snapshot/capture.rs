@@ -1,7 +1,7 @@
 //! Copies the disks of several instances, and the memory of the running VMs among them at one instant.
 //!
-//! No VM goes on before all have paused. So no memory holds a packet that, by another VM's memory, has
-//! not been sent yet. `MemoryTarget` in `memory.proto` has the protocol.
+//! No VM resumes before all have paused, so no saved VM has received a packet that another saved VM
+//! has not sent yet. `MemoryTarget` in `memory.proto` has the protocol.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,7 @@ use crate::api::compute::stream;
 use crate::api::mutate::Change;
 use crate::api::storage::image::create::{self, Source};
 use crate::api::{resolve, warning};
-use crate::auth::Caller;
-use crate::auth::Permit;
+use crate::auth::{Caller, Permit};
 use crate::context::{Context, SharedContext};
 use crate::sessions::attach::{Attached, Down, FromGuest, Up};
 use crate::wire::status;
@@ -245,7 +244,8 @@ async fn await_step(instance: &Instance, up: &mut Up) -> Result<(), Status> {
     }
 }
 
-/// Sends the three cues. A host that is gone fails the next read of its stream.
+/// Sends the three cues: begin the copy, pause, and resume. Sending does not report a lost host, but
+/// the next read of its stream does.
 async fn pause_together(savings: Vec<&mut Saving>) -> Result<(), Status> {
     let mut hosts = Vec::new();
     let mut pausing = FuturesUnordered::new();

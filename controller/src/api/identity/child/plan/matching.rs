@@ -92,7 +92,7 @@ impl<'a> Matching<'a> {
                     "{shown_old} is not in the class, or is still in the roster"
                 ));
             }
-            // An earlier run has done it.
+            // An earlier run has renamed the seat.
             (Some(Some(_)), None) => {}
             (Some(Some(_)), Some(_)) => {
                 return invalid(format!(
@@ -120,7 +120,8 @@ impl<'a> Matching<'a> {
         }
     }
 
-    /// A name alone must not give a person another's files, so the teacher decides.
+    /// Suggests a rename if a new person has the name of one who leaves. A name alone must not give
+    /// a person another's files, so the teacher decides.
     fn warn_of_namesakes(&self, seats: &[Seat]) {
         let single = |seat: &Seat| {
             seat.people

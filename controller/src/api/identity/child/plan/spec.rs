@@ -28,7 +28,7 @@ use crate::wire::roster::{self, Row};
 use crate::wire::timetable;
 use crate::wire::{field, status};
 
-/// A roster has at most this many people.
+/// A roster has at most this many people, so no request needs more renames.
 const RENAMES_MAX: usize = 1_000;
 
 pub struct Spec {
@@ -174,17 +174,18 @@ impl Spec {
     }
 }
 
-/// Finds the lab that a request names, if it names one. `in_its_place` is what a lab excludes.
+/// Finds the lab that a request names, if it names one. `image_or_type` is the text of the
+/// request's image and type, which must be empty with a lab.
 pub fn class_lab<'a>(
     state: &'a State,
     parent: ProjectId,
     reference: &str,
-    in_its_place: &str,
+    image_or_type: &str,
 ) -> Result<Option<(LabId, &'a Definition)>, Status> {
     if reference.is_empty() {
         return Ok(None);
     }
-    if !in_its_place.is_empty() {
+    if !image_or_type.is_empty() {
         return Err(status::invalid(
             "lab",
             "the lab's file names its images and types; leave those out",
