@@ -30,7 +30,8 @@ const REST: Duration = Duration::from_secs(1);
 /// The results of all checks go into the `Hello` this often.
 const PUBLISH_EVERY: Duration = Duration::from_millis(500);
 
-/// A start is retried for about half a minute, and should meanwhile learn that its device is unusable.
+/// A start is retried for about half a minute. The controllers should learn within that time that
+/// its device is unusable.
 const PCI_INTERVAL: Duration = Duration::from_secs(5);
 
 const PCI_DEVICES: failure::Work = failure::Work {

@@ -8,7 +8,8 @@
 //!
 //! Names and certificates change without a new process, so they disturb no connection. Anything
 //! else starts a new process: other settings, a restart of the agent, an update of HAProxy, or a
-//! change that has failed. The new one takes over the listening sockets, and the old one finishes its connections.
+//! change that has failed. The new one takes over the listening sockets, and the old one finishes
+//! its connections.
 
 mod admin;
 mod certificates;
@@ -276,7 +277,7 @@ impl Task {
         Ok(())
     }
 
-    /// Tells those who wait for a name which sites are served.
+    /// Publishes which sites are served, for the streams that wait for a name.
     fn announce(&self) {
         if let Some(running) = &self.running {
             let mut sites = running.sites.clone();

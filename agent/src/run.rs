@@ -318,7 +318,8 @@ async fn serve<D: Driver + Storage>(
     until_signal(tasks).await
 }
 
-/// Starts the tasks that change the keys and discs of running guests, and returns their orders' channel.
+/// Starts the tasks that change the keys and discs of running guests. Returns the channel that
+/// gives them the desired state.
 fn guest_tasks<D: Driver + Storage>(
     tasks: &mut JoinSet<()>,
     (driver, images): (&Arc<D>, &Arc<Cache<Controllers>>),
@@ -332,7 +333,7 @@ fn guest_tasks<D: Driver + Storage>(
     changed_keys
 }
 
-/// Returns what this host can say about its data directory before it has any orders.
+/// Returns what this host knows about its data directory before it has a desired state.
 fn own_data(config: &Config, journal: &Journal, view: &View) -> anyhow::Result<Data> {
     let is_blank = view.instances.is_empty() && !volume::any_in(&config.data_dir)?;
     Ok(Data::new(journal.marks()?, is_blank))

@@ -19,7 +19,6 @@ mod tunnel;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::chunks::{send_all, send_log};
 use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::stream::BoxStream;
@@ -34,14 +33,13 @@ use nube_types::limits::{
     CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
 };
 use nube_types::{InstanceId, PlacementEpoch, ProjectId, Queue, Share, Shares};
-
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-
 use tonic::transport::Channel;
 
+use self::chunks::{send_all, send_log};
 use crate::driver::Driver;
 use crate::error::DriverError;
 use crate::guest::{ImageSpec, SavedMemory};
@@ -375,7 +373,7 @@ enum Target {
     Tunnel(TcpStream),
     /// A probe found the port open; there are no bytes to send.
     Listens,
-    /// They are sent as fast as the controller reads, to measure the connection.
+    /// Zeros are sent as fast as the controller reads, to measure the connection.
     Zeros,
     Log(Bytes),
     Capture(BoxStream<'static, Bytes>),

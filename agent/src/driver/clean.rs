@@ -26,8 +26,8 @@ pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
     NodeId(node.0 ^ digest_prefix)
 }
 
-/// Returns the cgroups of guests that have run since storage format 1, which named them by the plain
-/// node id.
+/// Returns the cgroups of guests that were started under storage format 1 and still run. That
+/// format named cgroups by the plain node id.
 pub fn format_1_cgroups(local: NodeId, instances_dir: &Path) -> io::Result<Cgroups> {
     let data_dir = instances_dir.parent().unwrap_or(instances_dir);
     // `local_id` is its own inverse.
@@ -56,10 +56,10 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         pids.extend(cgroups.processes(name)?);
     }
     // A restored copy of this cloud has the same node id, but no record of the original's guests.
-    let older = format_1_cgroups(target.node, &target.instances_dir)?;
-    for name in older.list() {
+    let format_1 = format_1_cgroups(target.node, &target.instances_dir)?;
+    for name in format_1.list() {
         if target.instances_dir.join(&name).exists() {
-            pids.extend(older.processes(&name)?);
+            pids.extend(format_1.processes(&name)?);
         }
     }
     pids.sort_unstable();

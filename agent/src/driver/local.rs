@@ -193,7 +193,7 @@ impl Driver for LocalDriver {
     }
 
     fn has_disk(&self, disk: DiskId) -> Result<bool, DriverError> {
-        self.holds(disk)
+        self.holds_disk(disk)
             .map_err(|error| DriverError::host("find disk", error))
     }
 

@@ -24,7 +24,7 @@ pub struct MoveSpec {
     pub instance: Option<InstanceId>,
     /// `None` also if the instance was deleted, or the move was aborted.
     pub guest: Option<Arc<GuestSpec>>,
-    /// The instance's own disk has existed.
+    /// The instance's own disk was created earlier, so the source must have it.
     pub has_disk: bool,
     pub volumes: Vec<Arc<VolumeSpec>>,
     pub target: Option<Ipv4Addr>,

@@ -1,5 +1,5 @@
-//! Builds the shell scripts for a guest that continues from saved memory. It gets the time, entropy
-//! and today's keys, and a copy also its own name, IDs, host key and addresses.
+//! Builds the shell scripts for a guest that continues from saved memory. The guest gets the time,
+//! entropy and the current SSH keys. A copy also gets its own name, IDs, host key and addresses.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -40,7 +40,8 @@ impl Identity {
         }
     }
 
-    /// An instance that has got other addresses since is treated as a copy of itself.
+    /// Returns whether the guest of `spec` is a copy, and so needs a new identity. An instance
+    /// whose addresses have changed since the save counts as a copy of itself.
     pub fn is_of_another(&self, spec: &GuestSpec) -> bool {
         let addresses = |port: &PortSpec| (port.mac, port.address, port.address_v6);
         self.instance != spec.instance
@@ -110,7 +111,8 @@ pub fn script(saved: &Identity, spec: &GuestSpec, card_slots: impl Iterator<Item
     )
 }
 
-/// The keys come last, so their confirmation covers all of [`script`].
+/// Returns whether [`script`] ran to its end. It installs the keys last, so their confirmation
+/// covers all of it.
 pub fn is_confirmed(output: &str, spec: &GuestSpec) -> bool {
     output.contains(&keys::confirmation(spec))
 }
@@ -123,7 +125,7 @@ fn variables_of_copy(
     let port = &spec.port;
     let uuid = machine::uuid(&spec.instance.to_string(), spec.metadata_only);
     let card = card_slots.next().map(pci_address).unwrap_or_default();
-    // The servers of a lab keep theirs, and with them any address that their owner has set.
+    // A lab's servers keep their further MAC addresses, and so any IP address that was set there.
     let further_cards = card_slots
         .zip(further_macs(spec).zip(&saved.further_macs))
         .filter(|(_, (mac, saved_mac))| mac != *saved_mac)

@@ -78,11 +78,6 @@ impl Cgroups {
         })
     }
 
-    /// Whether this host has cgroups that can be used.
-    pub fn is_available(&self) -> bool {
-        self.layout != Layout::Missing
-    }
-
     /// Returns the controller's name and the mount point of each tree.
     fn trees(&self) -> Vec<(&'static str, &Path)> {
         match &self.layout {

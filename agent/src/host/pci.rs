@@ -18,7 +18,7 @@ pub use self::card::Card;
 use self::card::{Function, Obstacle, VFIO};
 use super::{lock, tool};
 
-/// A device of the host that a VM gets. Its texts are only compared with what the host has.
+/// A device of the host that a VM gets. Its fields are only compared with what the host has.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PciSpec {
     pub address: String,
@@ -32,11 +32,11 @@ pub struct Pci {
     /// This is `/`, except in tests.
     root: PathBuf,
     /// Its lock also keeps a listing from seeing a card during its reset.
-    memory: Mutex<Memory>,
+    history: Mutex<History>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
+struct History {
     /// The serial number of each address and model. Reading it again would disturb a VM's card.
     serials: BTreeMap<(String, String), String>,
     /// The cause for each card whose last reset has failed.
@@ -47,20 +47,20 @@ impl Pci {
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self {
             root: root.into(),
-            memory: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 
-    fn cards(&self, memory: &mut Memory) -> io::Result<Vec<Card>> {
+    fn cards(&self, history: &mut History) -> io::Result<Vec<Card>> {
         let mut cards = card::list(&self.root.join("sys/bus/pci/devices"))?;
         for card in &mut cards {
             let key = (card.address().to_owned(), card.model().to_owned());
-            card.serial = memory
+            card.serial = history
                 .serials
                 .entry(key)
                 .or_insert_with(|| card.read_serial())
                 .clone();
-            if let Some(cause) = memory.failed_resets.get(card.address()) {
+            if let Some(cause) = history.failed_resets.get(card.address()) {
                 card.obstacle
                     .get_or_insert(Obstacle::ResetFailed(cause.clone()));
             }
@@ -70,11 +70,11 @@ impl Pci {
 
     /// Lists the cards, after another attempt at each reset that has failed. It blocks.
     pub fn list(&self) -> io::Result<Vec<PciDevice>> {
-        let mut memory = lock(&self.memory);
-        let mut cards = self.cards(&mut memory)?;
+        let mut history = lock(&self.history);
+        let mut cards = self.cards(&mut history)?;
         for card in &mut cards {
             if matches!(card.obstacle, Some(Obstacle::ResetFailed(_)))
-                && self.reset(card, &mut memory).is_ok()
+                && self.reset(card, &mut history).is_ok()
             {
                 card.obstacle = None;
             }
@@ -86,13 +86,13 @@ impl Pci {
     pub fn hand_over(&self, wanted: &PciSpec, uid: u32) -> io::Result<Card> {
         let refuse =
             |why: &str| io::Error::other(format!("its device cannot be used, because {why}"));
-        let mut memory = lock(&self.memory);
+        let mut history = lock(&self.history);
         let is_wanted = |card: &Card| {
             card.address() == wanted.address
                 && card.model() == wanted.model
                 && (wanted.serial.is_empty() || card.serial == wanted.serial)
         };
-        let card = self.cards(&mut memory)?.into_iter().find(is_wanted);
+        let card = self.cards(&mut history)?.into_iter().find(is_wanted);
         let card = card.ok_or_else(|| refuse("it has vanished from its host"))?;
         if let Some(obstacle) = &card.obstacle {
             return Err(refuse(&obstacle.to_string()));
@@ -100,7 +100,7 @@ impl Pci {
         card.functions
             .iter()
             .try_for_each(|function| self.bind(function))?;
-        self.reset(&card, &mut memory)
+        self.reset(&card, &mut history)
             .map_err(|error| refuse(&error.to_string()))?;
         for group in card.groups() {
             std::os::unix::fs::chown(self.group_file(group), Some(uid), Some(uid))?;
@@ -124,8 +124,9 @@ impl Pci {
         std::fs::write(bus.join("drivers_probe"), &function.address)
     }
 
-    /// The kernel lets one process at a time open a group, so no card is reset under a running VM.
-    fn reset(&self, card: &Card, memory: &mut Memory) -> io::Result<()> {
+    /// Resets a card while it holds the card's groups open. The kernel lets only one process open
+    /// a group, so no card is reset under a running VM.
+    fn reset(&self, card: &Card, history: &mut History) -> io::Result<()> {
         let open = |group| std::fs::File::open(self.group_file(group));
         let _groups = match card
             .groups()
@@ -146,9 +147,9 @@ impl Pci {
             .filter(|file| file.exists())
             .try_for_each(|file| std::fs::write(file, "1"));
         match result {
-            Ok(()) => drop(memory.failed_resets.remove(card.address())),
+            Ok(()) => drop(history.failed_resets.remove(card.address())),
             Err(error) => {
-                memory
+                history
                     .failed_resets
                     .insert(card.address().to_owned(), error.to_string());
                 return Err(io::Error::other(

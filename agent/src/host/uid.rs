@@ -44,8 +44,8 @@ impl Ranges {
         (self.base..self.of_snapshot_builder()).find(|uid| !held.contains(uid))
     }
 
-    /// Returns the first uid of the container with a result of [`Self::lowest_free`], unless it is
-    /// derived.
+    /// Returns the first uid of the container of the instance with this uid. It is `None` without
+    /// a configured range for containers; [`derived_container_uid`] then applies.
     pub fn container_uid(self, instance_uid: u32) -> Option<u32> {
         let position = instance_uid.checked_sub(self.base);
         let position = position.filter(|position| *position < VM_IDS)?;

@@ -404,9 +404,9 @@ pub fn overlay_rules(peers: &BTreeSet<Ipv4Addr>) -> Table {
     let port = matches(payload("udp", "dport"), json!(OVERLAY_PORT));
     let source = json!({ "vmap": { "key": payload("ip", "saddr"), "data": "@peers" } });
     rules.rule("input", vec![port, source]);
-    let is_of_segment = matches(payload("udp", "dport"), json!(segment::PORT));
+    let is_segment_port = matches(payload("udp", "dport"), json!(segment::PORT));
     let is_admitted = matches(meta("mark"), json!(segment::rules::ADMITTED));
-    rules.rule("input", vec![is_of_segment, is_admitted, accept()]);
+    rules.rule("input", vec![is_segment_port, is_admitted, accept()]);
     rules.rule("input", vec![count("overlay"), drop()]);
     rules.finish()
 }

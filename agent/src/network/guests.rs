@@ -21,7 +21,7 @@ pub struct Guest {
     pub asked: Arc<Asked>,
     /// Start of the latest run, on `host::clock`; `None` before the first.
     pub started_ms: Option<u64>,
-    /// How often the devices of its further interfaces have been created.
+    /// Counts the creations of the devices of its further interfaces. New devices need new rules.
     pub interfaces_made: u64,
 }
 

@@ -40,10 +40,11 @@ const TUNNEL_PREFIX: &str = "x";
 pub const PORT: u16 = 8472;
 /// A frame that does not fit the tunnel is sent in IP fragments.
 pub const MTU: u16 = 1500;
-/// A guest that exits takes its devices along, which fails the rules that were just built for them.
+/// Applying a plan is repeated, because it fails if a guest's devices vanish meanwhile.
 const ATTEMPTS: usize = 3;
 
-/// Returns the name of the host's end of a further interface, which has the 15 bytes that fit.
+/// Returns the name of the host's end of a further interface. It fills the kernel's limit of 15
+/// bytes.
 pub fn device_name(instance: InstanceId, position: usize) -> String {
     format!("{GUEST_PREFIX}{position}{}", &instance.hex()[3..])
 }
@@ -53,13 +54,13 @@ fn tunnel_name(segment: u32) -> String {
 }
 
 impl Networks {
-    fn segments_of(&self, network_number: u32) -> Namespace {
+    fn segments_namespace(&self, network_number: u32) -> Namespace {
         Namespace::named(namespace_name(self.node(), network_number) + NAMESPACE_SUFFIX)
     }
 
     /// Returns the namespace for the guest's further interfaces, which it creates if necessary.
-    async fn home_of_interfaces(&self, guest: &GuestSpec) -> io::Result<Namespace> {
-        let namespace = self.segments_of(guest.port.network_number);
+    async fn ensure_segments_namespace(&self, guest: &GuestSpec) -> io::Result<Namespace> {
+        let namespace = self.segments_namespace(guest.port.network_number);
         let _turn = self.turn().await;
         namespace.create()?;
         Ok(namespace)
@@ -72,7 +73,7 @@ impl Networks {
             return Ok(Vec::new());
         }
         let open = move || async move {
-            keep_silent()?;
+            disable_ipv6()?;
             let links = Links::open()?;
             let mut taps = Vec::new();
             for name in names {
@@ -81,7 +82,10 @@ impl Networks {
             }
             Ok(taps)
         };
-        self.home_of_interfaces(guest).await?.run_async(open).await
+        self.ensure_segments_namespace(guest)
+            .await?
+            .run_async(open)
+            .await
     }
 
     /// Creates the further interfaces of a starting container in its network namespace `inside`.
@@ -94,7 +98,7 @@ impl Networks {
         let pairs = Vec::from_iter(device_names(guest).into_iter().zip(peers));
         let container = inside.try_clone()?;
         let create = move || async move {
-            keep_silent()?;
+            disable_ipv6()?;
             let links = Links::open()?;
             for (name, peer) in pairs {
                 // The kernel removes the pair of the last run only some time after its end.
@@ -103,7 +107,7 @@ impl Networks {
             }
             Ok(())
         };
-        self.home_of_interfaces(guest)
+        self.ensure_segments_namespace(guest)
             .await?
             .run_async(create)
             .await?;
@@ -129,7 +133,7 @@ impl Networks {
         position: usize,
     ) -> io::Result<pcap::Tap> {
         let name = device_name(guest.instance, position);
-        let namespace = self.segments_of(guest.port.network_number);
+        let namespace = self.segments_namespace(guest.port.network_number);
         pcap::Tap::new(namespace.run(move || pcap::open(&name)).await?)
     }
 
@@ -154,7 +158,7 @@ impl Networks {
 
     /// Brings the devices and rules of a network's segments in line with the plan.
     pub async fn apply_segments(&self, network_number: u32, plan: &Plan) -> io::Result<Changes> {
-        let namespace = self.segments_of(network_number);
+        let namespace = self.segments_namespace(network_number);
         let mut result = Ok(Changes::new());
         for _ in 0..ATTEMPTS {
             if !namespace.exists() {
@@ -194,7 +198,7 @@ impl Networks {
     /// Removes a network's segments. The tunnels go first, because the kernel would free their
     /// identifiers only some time after the namespace's end.
     pub(super) async fn remove_segments(&self, network_number: u32) -> io::Result<()> {
-        let namespace = self.segments_of(network_number);
+        let namespace = self.segments_namespace(network_number);
         if namespace.exists() {
             let delete_tunnels = || async {
                 let links = Links::open()?;
@@ -222,7 +226,7 @@ fn device_names(guest: &GuestSpec) -> Vec<String> {
 }
 
 /// Keeps the namespace from sending IPv6 messages of its own. Without an address, it sends no IPv4.
-fn keep_silent() -> io::Result<()> {
+fn disable_ipv6() -> io::Result<()> {
     set_sysctl("ipv6/conf/default/disable_ipv6", "1")
 }
 

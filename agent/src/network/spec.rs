@@ -79,7 +79,7 @@ pub struct NetworkSpec {
     pub outside: outside::Outside,
     /// Outside names are resolved only for ports that may reach the internet.
     pub restrict_dns: bool,
-    /// An exam has removed its ways out, and the controllers want to hear when that is in force.
+    /// An exam has removed its routes to the outside. The host reports when that is in force.
     pub is_cut_off: bool,
 }
 

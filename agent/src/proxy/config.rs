@@ -222,7 +222,7 @@ backend names
             .https_port
             .filter(|port| *port != 443)
             .map(|port| format!(":{port}"));
-        // An older leader sends no key, and nobody must be able to sign with the one that is used then.
+        // An older leader sends no key. Anybody could sign with an empty one, so it is random then.
         let visit_key = match self.visit_key.as_str() {
             "" => BASE64_STANDARD.encode(rand::random::<[u8; 32]>()),
             key => key.to_owned(),

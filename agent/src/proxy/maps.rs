@@ -6,8 +6,8 @@
 //! | `targets.map` | `NAME/INDEX`, and with affinity `NAME/ALIAS` | `ALIAS+PORT+ALLOWED+WAKING+INDEX` |
 //! | `clients.map` | `LIST:LENGTH:DIGITS` | `1` |
 //!
-//! `COUNT` is the number of the name's targets. `ALLOWED` and `WAKING` are lists of clients. `visits`
-//! has two more maps.
+//! `COUNT` is the number of the name's targets. `ALLOWED` and `WAKING` are lists of clients. The
+//! module `visits` has two more maps.
 //!
 //! A list is `any`, or the start of keys in `clients.map`. Such a key holds a range as the first
 //! hexadecimal digits of its addresses, after the number of digits that its family has.

@@ -57,7 +57,7 @@ fn read_keys(path: &Path) -> io::Result<BTreeSet<String>> {
     Ok(keys.map(str::to_owned).collect())
 }
 
-/// Returns the console's URL if a map and a command can hold it, and else a word that leads nowhere.
+/// Returns the console's URL if it is safe in a map and in a command, and otherwise a blank page.
 fn map_value(console_url: &str) -> &str {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/[]".contains(&byte);
     match !console_url.is_empty() && console_url.bytes().all(is_plain) {
@@ -132,9 +132,9 @@ impl Visits {
         let now = crate::sleep::now_ms() / 1000;
         let is_over = |visit: &&String| end_seconds(visit).is_none_or(|end| end <= now);
         let expired = Vec::from_iter(self.known.iter().filter(is_over).cloned());
-        let going_on = Vec::from_iter(self.known.difference(&self.ended).cloned());
+        let active = Vec::from_iter(self.known.difference(&self.ended).cloned());
         let mut revoked = Vec::new();
-        for visits in going_on.chunks(CHECKS_PER_CALL) {
+        for visits in active.chunks(CHECKS_PER_CALL) {
             revoked.extend(
                 ask_controllers(controllers, visits)
                     .await
@@ -148,10 +148,10 @@ impl Visits {
         // A full disk must not hold back a revocation, so the files come last.
         self.end(admin, process, sites, &[revoked, expired.clone()].concat())
             .await?;
-        let forgotten = expired
+        let removals = expired
             .iter()
             .map(|visit| format!("del map {ENDED} {visit}"));
-        admin.run_silent(&Vec::from_iter(forgotten)).await?;
+        admin.run_silent(&Vec::from_iter(removals)).await?;
         for visit in &expired {
             self.known.remove(visit);
             self.ended.remove(visit);
@@ -159,8 +159,8 @@ impl Visits {
         self.store()
     }
 
-    /// Refuses these visits, and cuts their open requests. HAProxy does not say whose a stream is, so
-    /// the other visitors of such a name must connect again.
+    /// Refuses these visits, and cuts their open requests. HAProxy does not show which visit a
+    /// stream belongs to, so the other visitors of the same name must connect again.
     pub async fn end(
         &mut self,
         admin: &Admin,
@@ -168,8 +168,11 @@ impl Visits {
         sites: &Sites,
         visits: &[String],
     ) -> io::Result<()> {
-        let new = BTreeSet::from_iter(visits.iter().filter(|visit| !self.ended.contains(*visit)));
-        let refusals = new.iter().map(|visit| format!("add map {ENDED} {visit} 1"));
+        let ending =
+            BTreeSet::from_iter(visits.iter().filter(|visit| !self.ended.contains(*visit)));
+        let refusals = ending
+            .iter()
+            .map(|visit| format!("add map {ENDED} {visit} 1"));
         admin.run_silent(&Vec::from_iter(refusals)).await?;
         let targets = |visits: &[&String]| {
             let names = BTreeSet::from_iter(visits.iter().filter_map(|visit| name_id(visit)));
@@ -180,13 +183,13 @@ impl Visits {
             let backends = visited.flat_map(|site| &site.backends);
             Remaining::from_iter(backends.map(|backend| (backend.alias, Vec::new())))
         };
-        let mut new = Vec::from_iter(new);
-        let all_targets = targets(&new);
+        let mut ending = Vec::from_iter(ending);
+        let all_targets = targets(&ending);
         if !all_targets.is_empty() {
             process.cut_retired(|target| all_targets.contains_key(target))?;
             let recent = recent(admin).await?;
-            new.retain(|visit| recent.get(*visit) == Some(&true));
-            revoke::cut_streams(admin, &targets(&new)).await?;
+            ending.retain(|visit| recent.get(*visit) == Some(&true));
+            revoke::cut_streams(admin, &targets(&ending)).await?;
         }
         self.ended.extend(visits.iter().cloned());
         Ok(())

@@ -29,7 +29,7 @@ use crate::sandbox::watch::GuestExit;
 /// half a minute. More hides real trouble from the owner; fewer turns a busy
 /// host into a failed launch.
 pub const START_ATTEMPTS_MAX: u32 = 5;
-/// A stuck delete is tried at least as often as the longest pause says.
+/// The longest pause bounds how long a stuck delete waits for its next attempt.
 const RETRIES: Backoff = Backoff::Doubling {
     first_ms: 1_000,
     max_ms: 30_000,
@@ -68,7 +68,7 @@ pub struct DesiredInstance {
     pub force: bool,
     /// The guest may be prepared but not started, because others have a higher start priority.
     pub awaits_turn: bool,
-    /// This placement's own disk has existed.
+    /// This placement's own disk was created earlier, so the host must have it.
     pub has_disk: bool,
     /// The time between the power button and the power cut.
     pub stop_grace_ms: u64,

@@ -36,7 +36,7 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Marks {
     pub lineage: Lineage,
-    /// The host, the time and the agent of the newest mark.
+    /// The host that made the newest mark. The next two fields also describe that mark.
     pub owner: NodeId,
     pub at_ms: u64,
     pub agent_epoch: u64,

@@ -11,7 +11,8 @@ const POLL: Duration = Duration::from_secs(1);
 
 /// Returns the device and the inode.
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
-    path.metadata().map(|found| (found.dev(), found.ino()))
+    path.metadata()
+        .map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// Returns a future that ends when another directory is at this path. It waits while there is none:

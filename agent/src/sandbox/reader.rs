@@ -33,7 +33,7 @@ pub struct Reader {
     cgroup: &'static str,
 }
 
-/// Removes what an agent left that was killed.
+/// Removes the readers that a killed agent has left behind.
 pub async fn sweep(host: &Host) -> io::Result<()> {
     for cgroup in CGROUPS {
         host.cgroups.remove(cgroup).await?;
@@ -50,10 +50,10 @@ impl Reader {
         }
     }
 
-    /// Runs the reader for as long as `talk` uses its socket.
-    pub async fn run<Talk: Future<Output = ()>>(
+    /// Runs the reader for as long as `relay` uses its socket.
+    pub async fn run<Relay: Future<Output = ()>>(
         self,
-        talk: impl FnOnce(tokio::net::UnixStream) -> Talk,
+        relay: impl FnOnce(tokio::net::UnixStream) -> Relay,
     ) -> io::Result<()> {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_nonblocking(true)?;
@@ -74,7 +74,7 @@ impl Reader {
         };
         let result = match host::blocking(move || Child::start(launch, NICE, "reader")).await {
             Ok(_child) => {
-                talk(ours).await;
+                relay(ours).await;
                 Ok(())
             }
             Err(error) => Err(error),

@@ -52,10 +52,11 @@ pub struct Data {
     is_blank: bool,
     own_disks: BTreeMap<InstanceId, Belief>,
     volumes: BTreeMap<VolumeId, Belief>,
-    /// It is `None` until the first list has come, and while a check is under way.
+    /// When the next check is due. It is `None` until the first list has come, and during a check.
     check_at_ms: Option<u64>,
-    is_listed: bool,
-    /// It is `None` until the first check has ended.
+    /// The leader's first list has come.
+    has_list: bool,
+    /// The beliefs that the last check found wrong. It is `None` until the first check has ended.
     wrong: Option<Vec<Belief>>,
 }
 
@@ -72,7 +73,7 @@ impl Data {
     /// Takes the leader's beliefs from a list that this host obeys.
     pub fn follow(&mut self, desired: &Desired) {
         self.is_blank = false;
-        if !std::mem::replace(&mut self.is_listed, true) {
+        if !std::mem::replace(&mut self.has_list, true) {
             self.check_at_ms = Some(0);
         }
         if desired.since == 0 {
@@ -149,7 +150,7 @@ impl Data {
     }
 
     /// Returns the wrong beliefs that the leader still has.
-    fn current_errors(&self) -> impl Iterator<Item = &Belief> {
+    fn wrong_beliefs(&self) -> impl Iterator<Item = &Belief> {
         self.wrong.iter().flatten().filter(|wrong| {
             let current = match wrong.disk {
                 DiskId::Own(id, _) => self.own_disks.get(&id),
@@ -162,16 +163,17 @@ impl Data {
     /// Returns the guests that run on a file which has been deleted. Its data lasts while they run.
     pub fn on_deleted_files(&self, view: &View) -> Vec<InstanceId> {
         let open = self
-            .current_errors()
+            .wrong_beliefs()
             .filter(|wrong| is_deleted_but_open(wrong, view));
         let users = BTreeSet::from_iter(open.filter_map(|wrong| wrong.user));
         Vec::from_iter(users)
     }
 
     pub fn proof(&self, view: &View) -> DataProof {
-        let errors = self.current_errors();
-        let errors = errors.filter(|wrong| !is_deleted_but_open(wrong, view));
-        let corrections = errors.map(|wrong| DiskPresence {
+        let reportable = self
+            .wrong_beliefs()
+            .filter(|wrong| !is_deleted_but_open(wrong, view));
+        let corrections = reportable.map(|wrong| DiskPresence {
             id: match wrong.disk {
                 DiskId::Own(id, _) => id.to_string(),
                 DiskId::Volume(id) => id.to_string(),

@@ -26,8 +26,7 @@ use crate::session::renew;
 use crate::session::tls::Tls;
 use crate::stream::Streams;
 
-/// Each pause is random within the upper half, so that a cluster's
-/// agents do not reconnect in step.
+/// Each pause is random within the upper half, so that a cluster's agents do not reconnect in step.
 const RECONNECTS: Backoff = Backoff::Doubling {
     first_ms: 100,
     max_ms: 2_000,

@@ -159,7 +159,7 @@ impl Journal {
         is_due
     }
 
-    /// Asks for the room to wake, unless that is done. Returns whether it added an entry.
+    /// Asks for room to wake the VM, unless it has asked before. Returns whether it added an entry.
     pub fn ask_for_room(&mut self, now_ms: u64, is_for_work: bool) -> bool {
         let has_asked = self.last.wants_room && (is_for_work || !self.last.wants_room_for_work);
         let is_due = self.last.is_asleep && self.lacks_room() && !has_asked;
@@ -172,8 +172,8 @@ impl Journal {
         is_due
     }
 
-    /// Adds the first entry of a new agent, or of a new host. The leader may have a later entry that was
-    /// never written, and that may have been a release. What was to wake the VM is forgotten.
+    /// Adds the first entry of a new agent, or of a new host. The leader may have a later entry
+    /// that was never written, and that may have been a release. A pending wake is dropped.
     pub fn resume(&mut self, now_ms: u64) {
         self.add(now_ms, |entry| {
             entry.wants_room = false;

@@ -193,7 +193,7 @@ impl Status {
         self.wake_cause = None;
     }
 
-    /// Notes traffic that wakes the VM once it has room.
+    /// Notes a cause to wake. It takes effect once the VM has room.
     pub fn wake_later(&mut self, cause: Cause) {
         self.wake_cause = self.wake_cause.take().max(Some(cause));
     }
@@ -241,7 +241,7 @@ impl Status {
             && (self.journal.last.is_brief || self.idle_left() == Some(Duration::ZERO))
     }
 
-    /// Journals that the instance has become idle or busy, if the leader decides what follows from that.
+    /// Journals that the instance has become idle or busy, if the leader decides on its sleep.
     pub fn report_idleness(&mut self) {
         let journal = &self.journal;
         if !journal.orders.reports_idleness || journal.last.is_brief || journal.request().is_some()

@@ -19,7 +19,8 @@ use crate::runtime::qemu::{MemoryCopy, Pace};
 use crate::volume::DiskId;
 
 impl Copies {
-    /// Takes no turn among the copies, because the VMs of a lab must be saved at the same time.
+    /// Saves and sends a VM's memory and layer. It does not queue with other copies, because the
+    /// VMs of a lab must be saved at the same time.
     pub async fn send_with_memory<D: Driver>(
         &self,
         driver: &D,

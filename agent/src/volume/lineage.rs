@@ -57,7 +57,7 @@ pub fn read(path: &Path) -> io::Result<Option<Lineage>> {
     Ok(complete.map(|stored| stored.lineage))
 }
 
-/// Adds a mark, which also declares an arrival complete. A missing file is left to its user.
+/// Adds a mark, which also declares an arrival complete. It does nothing if the file is missing.
 pub fn extend(path: &Path) -> io::Result<()> {
     let Some(file) = open(path)? else {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Fields that a release has added to the requests of earlier ones. An older controller would ignore them, and
-//! so do something else than what was asked.
+//! Fields that a release has added to the requests of earlier ones. An older controller would
+//! ignore them, and so do something other than what was asked.
 
 use nube_proto::rpc::{self, Rpc};
 use nube_proto::v1;

@@ -44,7 +44,7 @@ pub async fn get(client: &Client, class_name: &str) -> Result<Class> {
     client.call("show class", request).await
 }
 
-/// Like [`get`], but a controller of 0.4.0 gives a class that has nothing.
+/// Like [`get`], but returns an empty class if the controller is of 0.4.0, which lacks the call.
 pub async fn get_or_empty(client: &Client, class_name: &str) -> Result<Class> {
     match get(client, class_name).await {
         Err(error) if error.is_unimplemented() => Ok(Class {

@@ -23,7 +23,7 @@ pub struct StartResult {
 }
 
 impl StartResult {
-    /// Finds the last one in a server's console log.
+    /// Finds the result of the last run in a server's console log.
     pub fn in_log(log: &[u8]) -> Option<Self> {
         let log = String::from_utf8_lossy(log);
         let (line, _) = log.rsplit_once(START_ENDED)?.1.split_once('\n')?;
@@ -40,7 +40,7 @@ impl StartResult {
         ))
     }
 
-    /// Waits for another one than `earlier`. Returns `None` if none comes in time.
+    /// Waits for the result of a run other than `earlier`. Returns `None` if none comes in time.
     pub async fn next(
         client: &Client,
         server: &Instance,

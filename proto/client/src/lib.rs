@@ -157,8 +157,8 @@ impl Client {
         }
     }
 
-    /// The same client, which calls `handler` with the fingerprints of the CAs that it should trust, once
-    /// the cluster's CA has been replaced.
+    /// The same client, which calls `handler` with the fingerprints of the CAs that it should
+    /// trust, once the cluster's CA has been replaced.
     pub fn on_new_ca(self, handler: fn(&str)) -> Self {
         Self {
             ca_handler: handler,

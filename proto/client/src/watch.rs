@@ -17,7 +17,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// once.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// Most waits for room end sooner, and are not worth a word.
+/// A wait for room is explained to the user only after this time, because most end sooner.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Watch<'a> {
     stream: Option<Streaming<Instance>>,
     opened_before: bool,
     /// Why the instance waits for room, until the user has been given that reason.
-    wait: Option<String>,
+    wait_reason: Option<String>,
     has_explained: bool,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Watch<'a> {
             instance: instance.to_owned(),
             stream: None,
             opened_before: false,
-            wait: None,
+            wait_reason: None,
             has_explained: false,
         }
     }
@@ -47,24 +47,23 @@ impl<'a> Watch<'a> {
     /// instance is unknown or no controller answers any more.
     pub async fn next(&mut self) -> Result<Instance> {
         let client = self.client;
-        let mut explanation = self.wait.take().filter(|_| !self.has_explained);
+        let mut explanation = self.wait_reason.take().filter(|_| !self.has_explained);
         let had_explanation = explanation.is_some();
         let instance = {
             let mut receiving = std::pin::pin!(self.receive());
             match tokio::time::timeout(QUIET_WAIT, &mut receiving).await {
                 Ok(instance) => instance?,
                 Err(_) => {
-                    explanation
-                        .take()
-                        .into_iter()
-                        .for_each(|text| client.warn(text));
+                    if let Some(text) = explanation.take() {
+                        client.warn(text);
+                    }
                     receiving.await?
                 }
             }
         };
         self.has_explained |= had_explanation && explanation.is_none();
         if instance.reason_code() == ReasonCode::WaitsForRoom {
-            self.wait = Some(format!("`{}`: {}", instance.name, instance.reason));
+            self.wait_reason = Some(format!("`{}`: {}", instance.name, instance.reason));
         }
         Ok(instance)
     }

@@ -21,8 +21,8 @@ use crate::volume::VolumeSpec;
 use crate::volume::ceph::Export;
 use crate::volume::changes::{Extent, Positions, RawCopy, Tracking};
 
-/// An instance that takes longer to come to rest is woken for its copy.
-const REST_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+/// An instance that takes longer than this to finish falling asleep is woken for its copy.
+const REST_WAIT: Duration = Duration::from_secs(10);
 const STEP: &str = "copy disk";
 /// A sleeping guest may have writes in its memory.
 const COPY: Cause = Cause::Work("a copy of its disk");
@@ -120,7 +120,7 @@ impl LocalDriver {
     ) -> Option<Result<(Vec<RawCopy>, DiskUse), DriverError>> {
         let mut status = self.sleepers.get(instance?)?.subscribe();
         let current_rest = |status: &Status| status.rest_id.filter(|_| status.is_suspended);
-        // The cluster hears of a sleep shortly before the instance has come to rest.
+        // The cluster learns of a sleep shortly before the sleep has its `rest_id`.
         let is_decided = |status: &Status| {
             status.rest_id.is_some() || !status.is_suspended || status.should_wake().is_some()
         };
@@ -147,7 +147,7 @@ impl LocalDriver {
         let is_vm = self
             .record(instance?)
             .is_ok_and(|record| sleep::is_vm(&record.spec));
-        // A VM has written its caches back if it has a guest agent, but was not frozen for its sleep.
+        // A VM's file systems are not frozen for its sleep, although a guest agent syncs them.
         let disk_use = if is_vm {
             DiskUse::WrittenTo
         } else {

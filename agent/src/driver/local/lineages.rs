@@ -26,9 +26,9 @@ impl LocalDriver {
         }
     }
 
-    /// Returns whether the host has a disk with any data, or the disk of a later placement, of which an
-    /// older state of the cluster has yet to learn.
-    pub(super) fn holds(&self, disk: DiskId) -> io::Result<bool> {
+    /// Returns whether the disk's file exists and is not empty. The disk of a later placement
+    /// counts too, because a cluster that was restored from a backup may not know of it yet.
+    pub(super) fn holds_disk(&self, disk: DiskId) -> io::Result<bool> {
         if let Some(file) = self.existing_file(disk)? {
             return Ok(file.metadata()?.len() > 0);
         }
@@ -37,7 +37,7 @@ impl LocalDriver {
         };
         match self.host.directory(instance).read()? {
             Some(record) if record.spec.epoch > epoch && !record.is_incoming => {
-                self.holds(DiskId::Own(instance, record.spec.epoch))
+                self.holds_disk(DiskId::Own(instance, record.spec.epoch))
             }
             _ => Ok(false),
         }
@@ -47,7 +47,7 @@ impl LocalDriver {
         self.local_files(move_spec.guest.as_deref(), &move_spec.volumes)
     }
 
-    /// Refuses a move without a disk that has existed, because the target would make a blank one.
+    /// Refuses a move if one of its disks has vanished, because the target would make a blank one.
     pub(super) fn check_moved_disks(&self, move_spec: &MoveSpec) -> io::Result<()> {
         let guest = move_spec.guest.as_deref().filter(|_| move_spec.has_disk);
         let filled = move_spec.volumes.iter().filter(|volume| volume.is_filled);

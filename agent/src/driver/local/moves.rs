@@ -25,6 +25,7 @@ use crate::volume::{Disk, Facts, Sources, VolumeSpec, lineage};
 const STEP: &str = "move";
 /// A target that fails closes the connections. Its report has the cause, and should arrive first.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
+
 fn guest(move_spec: &MoveSpec) -> Result<&GuestSpec, DriverError> {
     move_spec
         .guest
@@ -333,12 +334,13 @@ impl Storage for LocalDriver {
         let volumes = &self.host.volumes;
         for id in move_spec.volumes.iter().map(|volume| volume.id) {
             let _turn = volumes.lock(id).await;
-            // A Ceph volume may have been attached here since. A file with a lineage is not what this
-            // move has left: a restored cluster may not know that the volume has arrived.
+            // A file with a lineage is complete, and so is no leftover of this move. A restored
+            // cluster may not know that the volume has arrived.
             let is_complete = !self.host.ceph().has_daemon(id)
                 && lineage::read(&volumes.file(id))
                     .map_err(fault(STEP))?
                     .is_some();
+            // A Ceph volume may have been attached here since.
             if volumes.desired(id).is_none() && !is_complete {
                 self.host.ceph().close(id).await.map_err(fault(STEP))?;
                 volumes.remove_files(id).map_err(fault(STEP))?;

@@ -178,7 +178,7 @@ impl SleepTask<'_> {
         }
     }
 
-    /// Makes the entries that need no change of the instance's state, and writes a dirty journal.
+    /// Adds the journal entries that need neither a sleep nor a wake, and writes a dirty journal.
     async fn settle(&self) {
         self.status.send_if_modified(|status| {
             status.answer_fulfilled_request();
@@ -241,7 +241,8 @@ impl SleepTask<'_> {
         unless_absent(self.driver.host.cgroups.set_frozen(&self.id.hex(), false))
     }
 
-    /// A move's new host gets the settings before the move has installed the journal that they refer to.
+    /// Waits until a move to this host has finished. The sleep settings arrive earlier than the
+    /// journal that they refer to.
     async fn until_arrived(&self) {
         const POLL: std::time::Duration = std::time::Duration::from_millis(10);
         while self

@@ -21,7 +21,8 @@ pub(super) struct Slot {
     /// The tap queues and the run of a sleeping VM.
     pub taps: Vec<std::os::fd::OwnedFd>,
     pub continues: Option<Run>,
-    /// The memory that the next start resumes. Its key is why the record does not have it.
+    /// The memory that the next start resumes. It is not in the record, because its key must not
+    /// be stored beside the encrypted file.
     pub saved_memory: Option<Box<crate::guest::SavedMemory>>,
 }
 

@@ -16,8 +16,9 @@ const CLASSES_OF_BOARD: [u32; 5] = [0x05, 0x06, 0x08, 0x11, 0x13];
 /// VFIO lets a PCI bridge stay with the host.
 const SUBCLASS_PCI_BRIDGE: u32 = 0x0604;
 
-/// The list of extended capabilities begins here in the configuration space, and has at most this many.
+/// The list of extended capabilities begins at this offset of the configuration space.
 const EXTENDED_CAPABILITIES: u64 = 0x100;
+/// No more fit into that space. The limit ends the search in a list that has a loop.
 const EXTENDED_CAPABILITIES_MAX: usize = 480;
 const CAPABILITY_SERIAL_NUMBER: u32 = 3;
 
@@ -239,7 +240,8 @@ impl Card {
                     .ok()
                     .map(|()| u32::from_le_bytes(bytes))
             };
-            // A header has the capability's id in its low 16 bits, and the next one's offset in its top 12.
+            // A header has the capability's id in its low 16 bits, and the offset of the next
+            // capability in its top 12.
             let mut offset = EXTENDED_CAPABILITIES;
             for _ in 0..EXTENDED_CAPABILITIES_MAX {
                 let header = word(offset)?;

@@ -20,7 +20,7 @@ pub struct Segment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     pub device: String,
-    /// It differs whenever the device is a new one, whose rules must be written again.
+    /// This changes when the device is created again, so that its rules are written again.
     pub incarnation: u64,
     /// 0 is no limit.
     pub bandwidth_mbit: u32,

@@ -19,9 +19,10 @@ pub const TABLE: &str = "nube_segments";
 pub const ADMITTED: u32 = 1;
 /// The bit of a frame that makes its destination a broadcast or multicast address.
 const GROUP_BIT: u32 = 7;
-/// The bit offset of the VXLAN identifier, from the start of the UDP header. A reserved byte follows it.
+/// The bit offset of the VXLAN identifier, from the start of the UDP header. A reserved byte
+/// follows the identifier.
 const IDENTIFIER_AT: u32 = (8 + 4) * 8;
-/// A burst may have the frames of this part of a second.
+/// A burst may have this fraction (1/n) of a second's frames.
 const BURSTS_PER_SECOND: u32 = 10;
 
 /// Returns the table of a network's segments. `indexes` has the devices that exist.
@@ -51,13 +52,13 @@ pub fn hub(plan: &Plan, indexes: &BTreeMap<String, u32>) -> Table {
                 &chain,
                 vec![
                     is_to_group,
-                    over(share(SEGMENT_BROADCASTS_PER_SECOND_MAX)),
+                    over_rate(share(SEGMENT_BROADCASTS_PER_SECOND_MAX)),
                     drop(),
                 ],
             );
             rules.rule(
                 &chain,
-                vec![over(share(SEGMENT_FRAMES_PER_SECOND_MAX)), drop()],
+                vec![over_rate(share(SEGMENT_FRAMES_PER_SECOND_MAX)), drop()],
             );
             if port.bandwidth_mbit > 0 {
                 rules.rule(&chain, vec![over_bandwidth(port.bandwidth_mbit), drop()]);
@@ -75,7 +76,8 @@ pub fn hub(plan: &Plan, indexes: &BTreeMap<String, u32>) -> Table {
     rules.finish()
 }
 
-fn over(frames_per_second: u32) -> Value {
+/// Matches the frames beyond this rate.
+fn over_rate(frames_per_second: u32) -> Value {
     let burst = frames_per_second / BURSTS_PER_SECOND;
     json!({ "limit": { "rate": frames_per_second, "per": "second", "burst": burst, "inv": true } })
 }

@@ -84,7 +84,7 @@ pub struct Proxied {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NameOptions {
-    /// The number that tickets must have, if the name requires a login.
+    /// If the name requires a login, this is its id, which each visitor's ticket must have.
     pub login: Option<u64>,
     pub has_affinity: bool,
     pub protocol: ServerProtocol,

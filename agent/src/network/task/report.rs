@@ -39,7 +39,7 @@ impl Task {
         is_complete
     }
 
-    /// Tells the controllers which networks are cut off. After an incomplete pass, it adds none.
+    /// Reports which networks are cut off. An incomplete pass confirms no further network.
     fn confirm_cuts(&self, is_complete: bool) {
         let cut_off = self.desired.specs().values().filter(|spec| spec.is_cut_off);
         let mut ids = Vec::from_iter(cut_off.map(|spec| spec.id.0));

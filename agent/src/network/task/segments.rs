@@ -6,11 +6,12 @@ use std::net::Ipv4Addr;
 use super::Task;
 use crate::network::segment::plan::Plan;
 
-/// What the kernel has of the segments.
+/// The configuration of segments that was last applied to the kernel.
 #[derive(Debug, Default)]
 pub(super) struct Applied {
     /// The plan of each network, by its number.
     plans: BTreeMap<u32, Plan>,
+    /// The segments on which each other host may send. It is `None` until that has been applied.
     senders: Option<BTreeMap<Ipv4Addr, BTreeSet<u32>>>,
 }
 

@@ -116,7 +116,8 @@ fn supervise(order: RawFd) -> io::Result<()> {
             end = await_restart(&mut console, &mut view, pause)?;
         }
         match end {
-            // What a container has changed in its network would outlast a restart in the same namespace.
+            // A system that may configure its network does not restart here, because its changes
+            // would survive in the same namespace. The agent starts it again instead.
             End::Restarted if program.is_some() || !order.is_network_admin => {
                 console.send_event(&control::restarted())
             }

@@ -24,7 +24,6 @@ mod resume;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
@@ -49,7 +48,6 @@ use self::ids::Mark;
 pub use self::mode::StartMode;
 pub(crate) use self::resume::is_unfinished;
 use super::command_line::{self, Chain, Descriptors};
-
 use crate::guest::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
 use crate::host::fingerprint::processor;

@@ -126,7 +126,7 @@ pub struct Offer {
     pub disk_mib: u64,
     /// The space that its local disks take.
     pub used_bytes: u64,
-    /// For each of its local disks.
+    /// The lineage of each of its local disks.
     #[serde(default)]
     pub lineages: Vec<Option<nube_types::lineage::Lineage>>,
     /// The volumes that await its next start.
@@ -200,7 +200,8 @@ impl Qemu {
         directory.path().join("snapshot-read")
     }
 
-    /// An agent before 0.5.0 resumed a boot snapshot without [`Self::allow_mapping`].
+    /// Raises the memory limit of a VM from a boot snapshot before all of its memory is read. An
+    /// agent before 0.5.0 resumed such a VM without [`Self::allow_mapping`].
     fn allow_reading(&self, spec: &GuestSpec, live: &Live) -> io::Result<()> {
         match live.run.resumed {
             true => self.allow_mapping(spec),

@@ -39,7 +39,7 @@ fn unreadable(cause: impl ToString) -> ReaderEnd {
     failure(Outcome::Unreadable, cause)
 }
 
-fn of_ext4(error: Ext4Error) -> ReaderEnd {
+fn ext4_failure(error: Ext4Error) -> ReaderEnd {
     match error {
         Ext4Error::NotFound | Ext4Error::NotADirectory => failure(Outcome::NotFound, ""),
         Ext4Error::Io(cause) => unreadable(cause),
@@ -81,8 +81,8 @@ fn answer(link: &Link, request: &ReaderRequest) -> Result<()> {
     };
     let path = PathBuf::try_from(format!("{root}/{}", request.path).as_str());
     let path = path.map_err(|_| failure(Outcome::NotFound, ""))?;
-    let path = tree.system.canonicalize(&path).map_err(of_ext4)?;
-    let metadata = tree.system.metadata(&path).map_err(of_ext4)?;
+    let path = tree.system.canonicalize(&path).map_err(ext4_failure)?;
+    let metadata = tree.system.metadata(&path).map_err(ext4_failure)?;
     if tree.is_deleted(&metadata) {
         return Err(failure(Outcome::NotFound, ""));
     }
@@ -113,8 +113,8 @@ impl Entry {
     }
 }
 
-/// Drops the deepest entries and the largest files, until the rest fits a download. Returns what was
-/// too much. The first entry is the one that was asked for, and is not counted.
+/// Drops the deepest entries and the largest files, until the rest fits a download. Returns which
+/// limit was exceeded. The first entry is the one that was asked for, and is not counted.
 fn cut_to_limits(entries: &mut Vec<Entry>) -> Option<String> {
     let too_many = (entries.len() > BACKUP_DOWNLOAD_ENTRIES_MAX + 1)
         .then(|| format!("has more than {BACKUP_DOWNLOAD_ENTRIES_MAX} files and folders"));
@@ -122,17 +122,17 @@ fn cut_to_limits(entries: &mut Vec<Entry>) -> Option<String> {
     let mut sizes = Vec::from_iter(entries.iter().map(Entry::size_bytes));
     sizes.sort_unstable();
     let mut total_bytes = 0u64;
-    let Some(too_large) = sizes.into_iter().find(|size_bytes| {
+    let Some(dropped_bytes_min) = sizes.into_iter().find(|size_bytes| {
         total_bytes = total_bytes.saturating_add(*size_bytes);
         total_bytes > BACKUP_DOWNLOAD_BYTES_MAX
     }) else {
         return too_many;
     };
-    entries.retain(|entry| entry.size_bytes() < too_large);
+    entries.retain(|entry| entry.size_bytes() < dropped_bytes_min);
     Some(format!(
         "has more than {} MiB, with files of {} MiB or more",
         BACKUP_DOWNLOAD_BYTES_MAX >> 20,
-        too_large >> 20
+        dropped_bytes_min >> 20
     ))
 }
 
@@ -151,11 +151,11 @@ impl Tree<'_> {
     /// Returns up to `count_max` entries of a folder, by name. Their names start with `prefix`.
     fn children(&self, folder: &PathBuf, prefix: &str, count_max: usize) -> Result<Vec<Entry>> {
         let mut children = Vec::new();
-        for child in self.system.read_dir(folder).map_err(of_ext4)? {
-            let child = child.map_err(of_ext4)?;
+        for child in self.system.read_dir(folder).map_err(ext4_failure)? {
+            let child = child.map_err(ext4_failure)?;
             let name = child.file_name().display().to_string();
             let name = child.file_name().as_str().map_or(name, str::to_owned);
-            let metadata = child.metadata().map_err(of_ext4)?;
+            let metadata = child.metadata().map_err(ext4_failure)?;
             if name == "." || name == ".." || self.is_deleted(&metadata) {
                 continue;
             }
@@ -278,7 +278,7 @@ impl Tree<'_> {
     }
 
     fn send_data(&self, path: &PathBuf) -> Result<()> {
-        let mut file = self.system.open(path).map_err(of_ext4)?;
+        let mut file = self.system.open(path).map_err(ext4_failure)?;
         let mut left_bytes = file.metadata().len();
         while left_bytes > 0 {
             let mut data = vec![0; left_bytes.min(CHUNK_BYTES as u64) as usize];

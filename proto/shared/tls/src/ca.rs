@@ -22,7 +22,7 @@ pub fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
     parsed.map_while(Result::ok).collect()
 }
 
-/// Every CA of a cluster has the same subject.
+/// Returns the subject of the first certificate, which names its cluster.
 pub fn first_subject(pem: &str) -> Option<String> {
     subject(certificates(pem).first()?)
 }

@@ -24,6 +24,7 @@ pub struct Dialer {
 impl Dialer {
     /// Trusts only the CAs of this identity.
     pub fn new(identity: &Arc<Identity>) -> Result<Self, Error> {
+        // This reports an unusable CA now, and not at the first connection.
         connector(identity)?;
         Ok(Self {
             identity: Arc::clone(identity),
@@ -51,7 +52,7 @@ impl Dialer {
     }
 }
 
-/// Each connection gets its own, because the CA can be replaced.
+/// Builds the connector for one connection. It is not reused, because the CA can be replaced.
 fn connector(identity: &Arc<Identity>) -> Result<TlsConnector, Error> {
     let anchors = identity.anchors();
     let mut roots = RootCertStore::empty();

@@ -4,8 +4,7 @@
 //! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
 //! connections), `pin` (the first connection of a joining host), `request` (a new key),
 //! `shared_key` (connections between hosts), `ca` (files with the certificates of CAs).
-//! `ssh_key` reads users' public keys, some of whose forms
-//! are those of certificates.
+//! `ssh_key` reads users' public keys, some of whose forms are those of certificates.
 
 pub mod ca;
 pub mod dial;

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub enum Backoff {
     /// The pause doubles with each failure.
     Doubling { first_ms: u64, max_ms: u64 },
-    /// Another party dictates the pauses, in seconds. The last one repeats.
+    /// The pauses are listed, in seconds. The last one repeats.
     Steps(&'static [u64]),
 }
 

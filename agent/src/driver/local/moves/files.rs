@@ -40,13 +40,13 @@ struct Files {
     /// The source can send an instance's history. An agent before 0.4.0 cannot.
     #[serde(default)]
     has_history: bool,
-    /// For each of [`LocalDriver::moved_disks`].
+    /// The lineage of each of [`LocalDriver::moved_disks`].
     #[serde(default)]
     lineages: Vec<Option<Lineage>>,
     /// The last refill of each volume. A restored cluster may not know that it is done.
     #[serde(default)]
     refills: Vec<Option<u64>>,
-    /// It is set for a VM that moves asleep.
+    /// Only a VM that moves while it sleeps has this.
     #[serde(default)]
     luggage: Option<Luggage>,
 }

@@ -24,7 +24,8 @@ pub struct Luggage {
 }
 
 impl LocalDriver {
-    /// Refuses a VM that could wake, because its disks would then change while they are sent.
+    /// Collects the state of a sleeping VM. It refuses a VM that could wake, because its disks
+    /// would then change while they are sent.
     pub(in crate::driver::local) fn pack_luggage(&self, id: InstanceId) -> io::Result<Luggage> {
         let journal = self
             .sleepers
@@ -49,7 +50,7 @@ impl LocalDriver {
         })
     }
 
-    /// The journal comes last, because it makes the VM a sleeping one.
+    /// Stores the received state. The journal comes last, because it marks the VM as asleep.
     pub(in crate::driver::local) fn unpack_luggage(
         &self,
         id: InstanceId,

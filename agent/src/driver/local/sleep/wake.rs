@@ -153,7 +153,7 @@ impl SleepTask<'_> {
         failed_loads: &mut u32,
     ) -> Result<()> {
         tracing::debug!(instance = %self.id, "wake: begun");
-        // This also ends a copy of its disks, which holds its lock.
+        // This also cancels a copy of the sleeping disks, which holds the instance's lock.
         self.status.send_modify(|status| status.rest_id = None);
         let driver = self.driver;
         let saved = driver.qemu.saved(self.id);

@@ -19,7 +19,8 @@ use crate::runtime::exec::{Failed, Running, merged};
 
 /// All of the input is one line for the guest agent.
 const INPUT_BYTES_MAX: usize = 1 << 20;
-/// A poll for a command's exit waits this part of the time so far, because each poll slows the guest.
+/// The pause between polls for a command's exit is this fraction (1/n) of the time that the command
+/// has run, because each poll slows the guest.
 const POLL_DIVISOR: u32 = 10;
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
@@ -110,7 +111,7 @@ async fn read_all(from: pipe::Receiver) -> io::Result<Vec<u8>> {
 }
 
 impl GuestAgent {
-    /// Runs a shell script as root, and returns its output. The error has its last complaint.
+    /// Runs a shell script as root, and returns its output. An error has its last line of stderr.
     pub async fn run_script(self: &Arc<Self>, script: &str) -> anyhow::Result<String> {
         let environment = ENVIRONMENT.map(str::to_owned);
         let ended = self

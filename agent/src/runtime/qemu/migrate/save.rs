@@ -101,7 +101,7 @@ impl Saved {
         nube_os::durable::replace(&path, &serde_json::to_vec(self)?, 0o600)
     }
 
-    /// Takes the numbers that the volumes have got with their move to this host.
+    /// Adopts the writer numbers that the volumes got with their move to this host.
     pub fn follow_move(&mut self, moved: &[Arc<VolumeSpec>]) {
         for volume in &mut self.volumes {
             if let Some(spec) = moved.iter().find(|spec| spec.id == volume.id) {

@@ -28,7 +28,8 @@ use crate::runtime::qemu::Qemu;
 use crate::runtime::qemu::boot_snapshot::{memory_file, seal};
 use crate::runtime::qemu::cpu::{Cpu, Prober};
 
-/// What it takes to start the same machine again. It is stored for good, so fields can only be added.
+/// What is needed to start the same machine again. Snapshots outlive releases, so fields can only
+/// be added.
 #[derive(Debug, Serialize, Deserialize)]
 struct Description {
     machine: Machine,

@@ -15,7 +15,7 @@ use nube_proto::host::reader::{CHUNK_BYTES, MESSAGE_BYTES_MAX, framed};
 use nube_proto::v1::{BackupFiles, BackupPartition};
 use ring::digest::{SHA256, digest};
 
-use super::{Result, of_ext4, unreadable};
+use super::{Result, ext4_failure, unreadable};
 
 /// A file system's tables are spread over its disk, and are read again for each file.
 const CACHED_CHUNKS: usize = 64;
@@ -192,5 +192,8 @@ pub fn open(link: &Link, request: &ReaderRequest) -> Result<(Ext4, BackupFiles)>
     };
     listing.partition = chosen.number;
     let partition = partitions.swap_remove(chosen.number as usize - 1);
-    Ok((Ext4::load(Box::new(partition)).map_err(of_ext4)?, listing))
+    Ok((
+        Ext4::load(Box::new(partition)).map_err(ext4_failure)?,
+        listing,
+    ))
 }

@@ -55,7 +55,7 @@ impl Drop for Unconfirmed {
 }
 
 impl Qemu {
-    /// It is named like the disk, and so is removed with it.
+    /// Returns the marker file's path. It is named like the disk, and so is removed with the disk.
     fn unconfirmed_mark(&self, spec: &GuestSpec) -> PathBuf {
         let disk = self.host.directory(spec.instance).overlay(spec.epoch);
         disk.with_extension("unconfirmed")

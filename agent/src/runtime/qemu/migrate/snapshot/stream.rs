@@ -176,7 +176,7 @@ impl<R: Read> Splitter<'_, R> {
         Ok(bytes)
     }
 
-    /// If the stream ends earlier, the next read fails.
+    /// Like [`Self::keep`], for at most this many bytes. An early end fails only the next read.
     fn keep_up_to(&mut self, bytes: u64) -> Result<(), Error> {
         let mut part = self.stream.by_ref().take(bytes.min(REST_BYTES_MAX as u64));
         part.read_to_end(&mut self.rest)?;

@@ -76,18 +76,19 @@ pub struct MemoryCopy {
     pub layer: DiskCopy,
 }
 
-/// A VM whose QEMU has a mirror and a migration. It goes on also if this is dropped.
-struct Borrowed(Option<Loan>);
+/// Removes a snapshot's mirror and migration and resumes the VM, also if the snapshot is cancelled.
+struct UndoOnDrop(Option<Saving>);
 
-struct Loan {
+/// A VM that is being saved, and that no other transfer may use meanwhile.
+struct Saving {
     live: Live,
     directory: Directory,
-    _alone: OwnedRwLockWriteGuard<()>,
+    _exclusive: OwnedRwLockWriteGuard<()>,
 }
 
-impl Loan {
-    async fn end(self) -> Result<()> {
-        let_go_on(
+impl Saving {
+    async fn undo(self) -> Result<()> {
+        undo_saving(
             &self.directory,
             &self.live.run,
             &*self.live.control().await?,
@@ -98,19 +99,19 @@ impl Loan {
     }
 }
 
-impl Borrowed {
+impl UndoOnDrop {
     /// Returns when the VM runs again. A task does the work, so that it cannot be cancelled halfway.
-    async fn give_back(mut self) -> Result<()> {
-        let loan = self.0.take().context("it was given back before")?;
-        tokio::spawn(loan.end()).await?
+    async fn undo(mut self) -> Result<()> {
+        let saving = self.0.take().context("it was given back before")?;
+        tokio::spawn(saving.undo()).await?
     }
 }
 
-impl Drop for Borrowed {
+impl Drop for UndoOnDrop {
     fn drop(&mut self) {
-        let Some(loan) = self.0.take() else { return };
+        let Some(saving) = self.0.take() else { return };
         tokio::spawn(async move {
-            if let Err(error) = loan.end().await {
+            if let Err(error) = saving.undo().await {
                 tracing::warn!(%error, "cannot undo the start of a snapshot");
             }
         });
@@ -118,7 +119,7 @@ impl Drop for Borrowed {
 }
 
 /// Removes what a snapshot has added to this run's QEMU, if anything, and resumes the VM.
-async fn let_go_on(directory: &Directory, run: &Run, control: &Qmp) -> Result<()> {
+async fn undo_saving(directory: &Directory, run: &Run, control: &Qmp) -> Result<()> {
     let machine = Machine::read(directory, run)?;
     let Some(mut machine) = machine.filter(|machine| machine.is_being_saved) else {
         return Ok(());
@@ -173,7 +174,7 @@ async fn begin_saving(
     Ok(contents)
 }
 
-/// Follows a migration until it is complete. Returns when the VM was paused.
+/// Follows a migration until it is complete. Returns the time at which the VM was paused.
 async fn migrate(
     control: &Qmp,
     mut mirrors: Mirrors<'_>,
@@ -241,9 +242,9 @@ impl Qemu {
         let agent = self
             .guest_agent(spec.instance, locked, copy::agent_wait(&live))
             .await?;
-        let alone = timeout(TURN_WAIT, Arc::clone(&live.transfers).write_owned()).await;
-        let alone =
-            alone.context("a backup, a copy or a move of it is under way; try again later")?;
+        let exclusive = timeout(TURN_WAIT, Arc::clone(&live.transfers).write_owned()).await;
+        let exclusive =
+            exclusive.context("a backup, a copy or a move of it is under way; try again later")?;
         let mut description = self.describe_for_snapshot(record, &live).await?;
         let copy_problem = check_guest(&agent, spec).await?;
         ensure!(
@@ -260,10 +261,10 @@ impl Qemu {
         self.allow_reading(spec, &live)?;
         description.machine.is_being_saved = true;
         description.machine.write(&directory)?;
-        let vm = Borrowed(Some(Loan {
+        let vm = UndoOnDrop(Some(Saving {
             live,
             directory,
-            _alone: alone,
+            _exclusive: exclusive,
         }));
         let mirrors = mirror_into(&control, &layer, disk_bytes).await?;
         nube_failpoint::reach("memory-mirrored");
@@ -278,7 +279,7 @@ impl Qemu {
         )?;
         let cued = timeout(CUE_WAIT, pace.wait_for(Cue::GoOn)).await;
         cued.context("the other servers of its lab did not pause in time")??;
-        timeout(STALL_MAX, vm.give_back()).await??;
+        timeout(STALL_MAX, vm.undo()).await??;
         let report = MemoryCopied {
             pause_ms: u32::try_from(paused_at.elapsed().as_millis()).unwrap_or(u32::MAX),
             copy_problem,
@@ -343,14 +344,14 @@ impl Qemu {
         Ok(storing.await?)
     }
 
-    /// Lets a VM go on whose snapshot an earlier agent has begun.
+    /// Resumes a VM whose snapshot an earlier agent has left unfinished.
     pub(crate) async fn end_interrupted_snapshot(
         &self,
         instance: InstanceId,
         run: &Run,
         control: &Qmp,
     ) {
-        if let Err(error) = let_go_on(&self.host.directory(instance), run, control).await {
+        if let Err(error) = undo_saving(&self.host.directory(instance), run, control).await {
             tracing::warn!(%instance, %error, "cannot undo the start of a snapshot");
         }
     }
