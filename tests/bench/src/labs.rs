@@ -136,16 +136,17 @@ impl Drop for Bridge {
     }
 }
 
+/// Returns the pid of a process in this network namespace.
 fn process_in(namespace: &str) -> Result<String> {
     let mut processes = std::fs::read_dir("/proc")?.flatten();
-    let found = processes.find(|process| {
+    let member = processes.find(|process| {
         process
             .path()
             .join("ns/net")
             .read_link()
             .is_ok_and(|link| link.as_os_str() == namespace)
     });
-    Ok(found
+    Ok(member
         .context("the container's process")?
         .file_name()
         .to_string_lossy()

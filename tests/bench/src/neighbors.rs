@@ -22,14 +22,15 @@ const CALL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns the flushes that the disk of the cluster's directory has completed, for any program.
 fn flushes(cloud: &Cloud) -> Result<f64> {
-    const FIELD: usize = 15;
+    /// The position of the flush count in a block device's `stat` file.
+    const FLUSHES_FIELD: usize = 15;
     let device = std::fs::metadata(cloud.dir())?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let folder = format!("/sys/dev/block/{major}:{minor}");
     let is_partition = std::fs::exists(format!("{folder}/partition"))?;
     let disk = if is_partition { ".." } else { "." };
     let counters = std::fs::read_to_string(format!("{folder}/{disk}/stat"))?;
-    let count = counters.split_whitespace().nth(FIELD);
+    let count = counters.split_whitespace().nth(FLUSHES_FIELD);
     Ok(count.context("no count of flushes")?.parse()?)
 }
 

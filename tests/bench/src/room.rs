@@ -56,15 +56,15 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
         sleep(cloud, "vm")?;
         local.push(local_ms);
         baseline.push(local_ms + copy_ms(cloud)?);
-        let full = host()?;
+        let full_host = host()?;
         eventually("its memory is free", LIMIT, || {
             ctl(
                 cloud,
-                &format!("launch micro-container --name filler --node {full}"),
+                &format!("launch micro-container --name filler --node {full_host}"),
             )
         })?;
         moved.push(wake_ms()?);
-        ensure!(host()? != full, "the VM has not moved");
+        ensure!(host()? != full_host, "the VM has not moved");
         ctl(cloud, "delete filler --yes --wait")?;
     }
     Ok(vec![

@@ -14,7 +14,7 @@ use crate::measurement::{Aim, Measurement};
 const LABS: usize = 10;
 const SERVERS: [&str; 3] = ["client", "echo", "third"];
 const LIMIT: Duration = Duration::from_secs(900);
-/// By then a copy has done what its new identity has set off.
+/// After this time, a copy has finished the work that its change of identity caused.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 pub fn run(quick: bool) -> Result<Vec<Measurement>> {
@@ -61,8 +61,8 @@ fn pause_seconds(snapshot: &serde_json::Value) -> Result<f64> {
     Ok(snapshot["memory"]["pause_ms"].as_f64().context("a pause")? / 1000.0)
 }
 
-/// The launches end when each SSH server answers. Students have no keys, so their labs end when each
-/// VM has run a command.
+/// The launches are timed until each SSH server answers. Students have no SSH keys, so their labs
+/// are timed until each VM has run a command.
 fn labs(cloud: &Cloud, rounds: usize) -> Result<Vec<Measurement>> {
     ctl(cloud, "launch micro --name first")?;
     boot_snapshot::kept(cloud, LIMIT)?;

@@ -55,7 +55,7 @@ impl Server<'_> {
         )
     }
 
-    /// Returns once the host records the interface.
+    /// Starts a packet capture, and returns once the host is recording the interface.
     pub fn capture(self, interface: &str, seconds: u32) -> Result<Capture> {
         let line = format!(
             "--project {} segment capture {} {interface} --seconds {seconds} --out -",
@@ -81,7 +81,7 @@ impl Server<'_> {
 pub struct Capture(Child);
 
 impl Capture {
-    /// Waits for its end.
+    /// Waits until the capture ends, and returns its frames.
     pub fn frames(self) -> Result<Vec<Vec<u8>>> {
         let output = self.0.wait_with_output()?;
         ensure!(
@@ -102,7 +102,7 @@ impl Capture {
         Ok(frames)
     }
 
-    /// Waits for its end, and counts the frames that have this text.
+    /// Waits until the capture ends, and counts the frames that contain this text.
     pub fn count(self, text: &str) -> Result<usize> {
         let has_text = |frame: &&Vec<u8>| {
             frame

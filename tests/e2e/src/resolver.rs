@@ -24,8 +24,8 @@ pub fn on_loopback(cloud: &Cloud) -> anyhow::Result<()> {
 /// The DNS answer: one record for a question of type A, none for the others.
 fn answer(query: &[u8]) -> Option<Vec<u8>> {
     const HEADER: usize = 12;
-    let name = query.get(HEADER..)?.iter().position(|byte| *byte == 0)?;
-    let question = query.get(HEADER..HEADER + name + 5)?;
+    let name_bytes = query.get(HEADER..)?.iter().position(|byte| *byte == 0)?;
+    let question = query.get(HEADER..HEADER + name_bytes + 5)?;
     let is_a = question.ends_with(&[0, 1, 0, 1]);
     let counts = [0x81, 0x80, 0, 1, 0, u8::from(is_a), 0, 0, 0, 0];
     let mut answer = [&query[..2], &counts, question].concat();

@@ -1,5 +1,6 @@
-//! The loss of all controllers, and their restore from an older backup. A seed always runs the same,
-//! so the backup is a second run that ends earlier. It then gets the hosts of the first.
+//! The loss of all controllers, and their restore from an older backup. A seed always runs the same
+//! way, so a second run that stops at the time of the backup stands in for the backup. That run then
+//! takes over the hosts of the first.
 
 use nube_state::command::StartBackup;
 use nube_state::storage::backup::Origin;
@@ -19,7 +20,7 @@ const DISK_BACKUPS_MS: u64 = 8_000;
 /// The restored cluster has a leader before the first host joins it.
 const JOIN_AFTER_MS: u64 = 4_000;
 
-/// Makes a state that of a restored cluster, before the first entry after its backup.
+/// Marks the state as restored if the next entry is later than the backup. Call before each entry.
 pub fn note_restore(state: &mut State, backup_index: Option<u64>, next_index: u64) {
     if let Some(cluster) = &mut state.cluster
         && backup_index.is_some_and(|index| index < next_index)
@@ -29,8 +30,8 @@ pub fn note_restore(state: &mut State, backup_index: Option<u64>, next_index: u6
 }
 
 impl World {
-    /// Runs until the time of a backup: its leader has applied all that it has proposed, so the
-    /// second run commits nothing that the first may lack.
+    /// Runs until the leader has applied all that it has proposed, and returns whether that happened.
+    /// From a backup at such a time, the second run commits nothing that the first may lack.
     pub(crate) fn run_until_backup(&mut self) -> bool {
         self.run_for(self.scenario.trouble_ms / 2 - DISK_BACKUPS_MS);
         self.back_up_servers_with_volumes();
@@ -93,8 +94,8 @@ impl World {
         for agent in 0..self.agents.len() {
             self.agent_kill(agent);
         }
-        std::mem::swap(self, &mut restored);
-        self.take_hosts(restored);
+        let lost = std::mem::replace(self, restored);
+        self.take_hosts(lost);
         self.check.reference.restored_at = Some(self.check.reference.state().index);
         self.mark("fault: the cluster is restored from a backup", 0);
         self.calm = false;
@@ -160,7 +161,8 @@ impl World {
         if recorded.is_some_and(|host| !host.trust.gone) && self.random.random_bool(0.5) {
             sim_agent.fate = Fate::Stays;
         }
-        // The hosts' reports are numbered by a history that this checker has not seen.
+        // The host's reports follow a history that this checker has not seen, so it must not trust
+        // them.
         self.check.reference.reports.liars.insert(sim_agent.node);
         if sim_agent.is_removed() {
             self.after(3 * JOIN_AFTER_MS, Event::RemoveHost { agent });

@@ -34,8 +34,8 @@ impl World {
         }
     }
 
-    /// Returns whether the operator of a restored cluster is still busy with a dead host, of which
-    /// `status` complains more loudly than of any difference.
+    /// Returns whether the operator of a restored cluster is still recovering a dead host. That
+    /// comes before any difference, because `status` reports it as more urgent.
     fn recovers_first(&self, at: usize) -> bool {
         let state = &self.controllers[at].state;
         let mut dead = self.agents.iter().filter(|agent| agent.is_removed());

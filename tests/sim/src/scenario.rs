@@ -251,7 +251,7 @@ impl Scenario {
 
     fn add_room(&mut self) {
         self.room = true;
-        // Few hosts fill up, and several turns at a device take their time.
+        // Hosts fill up only if there are few, and several turns at a device need a longer run.
         self.agents = self.agents.min(4);
         self.clients = self.clients.max(3);
         self.trouble_ms += 20_000;

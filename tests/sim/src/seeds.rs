@@ -10,7 +10,7 @@ use std::time::Duration;
 const ARCHIVE: &str = include_str!("../archive.txt");
 /// The line of the archive that follows the seeds which failed before there were labs.
 const LABS_BEGIN: &str = "# The seeds above are older than labs, and run without them.";
-/// The same for types that release their memory.
+/// The line of the archive that follows the seeds which failed before types could release memory.
 const ROOM_BEGINS: &str =
     "# The seeds above are older than types that release memory, and run without them.";
 /// More seeds than can be run in a second.

@@ -21,7 +21,7 @@ pub fn commands(heading: &str) -> Result<String> {
     commands_of(GUIDE, heading)
 }
 
-/// The same for another page of the manual.
+/// Returns the `sh` blocks under a heading of any page of the manual.
 pub fn commands_of(page: &'static str, heading: &str) -> Result<String> {
     let text = fs::read_to_string(nube_harness::workspace().join(page)).context(page)?;
     let commands = extract(&text, heading);
@@ -73,7 +73,7 @@ pub fn seed_images(host: &mut Host) -> Result<()> {
     seed(host, &paths::images(), &IMAGES)
 }
 
-/// The same with some entries of any directory.
+/// Copies these entries of a directory into the host's image cache.
 pub fn seed(host: &Host, directory: &Path, entries: &[&str]) -> Result<()> {
     let archive = host.scratch("images.tar");
     let mut tar = Command::new("tar");

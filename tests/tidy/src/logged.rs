@@ -1,4 +1,4 @@
-//! Each field that a command of a release has gained must have its cluster version.
+//! A field that is added to a released command must have a cluster version.
 //!
 //! An older controller ignores a field that it does not know, and its state then differs from the
 //! others'. So every field and variant that such a command can contain is either in the list of

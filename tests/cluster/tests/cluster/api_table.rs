@@ -472,7 +472,7 @@ const SITE_TEXTS: [&str; 2] = [
 
 /// Fields that accept the largest number or arbitrary text.
 const LEGAL: [(&str, &str); 11] = [
-    // The client draws it at random.
+    // The client draws a roll's id at random, so any number is valid.
     ("ClaimRollRequest", "roll"),
     // No limit.
     ("SetProjectQuotaRequest", "quota"),

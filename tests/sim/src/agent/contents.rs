@@ -19,7 +19,7 @@ pub struct DiskFile {
     /// The placement epoch or refill number for which it was made.
     pub made_for: u64,
     pub lineage: Option<Lineage>,
-    /// A move has brought it, and has not finished.
+    /// Whether the move that has brought this copy is still running.
     pub is_arriving: bool,
 }
 

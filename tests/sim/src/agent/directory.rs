@@ -34,7 +34,7 @@ pub struct Unmounted {
     pub directory: Directory,
     /// The operator acts at this time.
     pub due_ms: u64,
-    /// The operator accepts the loss, and does not mount the directory again.
+    /// Whether the operator accepts the loss, instead of mounting the directory again.
     pub is_lost: bool,
 }
 
@@ -68,8 +68,8 @@ impl Host {
 }
 
 impl World {
-    /// Reboots a host with an empty directory or an earlier copy. A host without such a copy may
-    /// get one instead.
+    /// Reboots a host with an empty data directory or an outdated copy. If there is no such copy,
+    /// the host may keep its directory instead, and a copy is taken for a later fault.
     pub(crate) fn mount_wrong_directory(&mut self, agent: usize) {
         let sim_agent = &self.agents[agent];
         let host = self.check.reference.state().nodes.get(&sim_agent.node);
@@ -81,7 +81,7 @@ impl World {
         self.agent_crash(agent);
         let sim_agent = &mut self.agents[agent];
         sim_agent.host.lose_power();
-        // A copy that has the confirmed mark is within the window in which nothing is promised.
+        // A copy that has the confirmed mark passes as valid, so only an older one can be detected.
         let is_outdated = |copy: &mut Directory| {
             let marks = copy.marks.as_ref();
             marks.is_none_or(|marks| marks.lineage.count < confirmed.mark.number)

@@ -50,8 +50,9 @@ impl World {
         message
     }
 
-    /// A host that claims a later placement than it has disowns its own disk. No controller can tell
-    /// that from a true report to an old copy of the state.
+    /// Lets the checker excuse the loss of a disk whose host claims a later placement than it has.
+    /// To a controller, that lie looks like a true report to a state that was restored from an old
+    /// copy.
     fn note_claim(&mut self, agent: usize, seen: &ObservedInstance) {
         let reference = &mut self.check.reference;
         let Ok(id) = seen.instance_id.parse() else {

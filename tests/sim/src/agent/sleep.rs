@@ -1,5 +1,5 @@
 //! Replaces the agent's `driver::local::sleep` around the real journal. Chance stands for idleness
-//! and traffic. [`rest`] has the part of a VM that releases its room.
+//! and traffic. [`rest`] simulates the sleep of a VM that releases its room.
 
 mod rest;
 

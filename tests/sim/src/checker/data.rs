@@ -19,11 +19,11 @@ use crate::world::World;
 
 #[derive(Default)]
 pub struct Data {
-    /// The last number that a write or a mark has got.
+    /// The last number that was given to a write or a lineage mark.
     number: u64,
     /// Each disk as it was after its last write.
     newest: BTreeMap<Origin, DiskFile>,
-    /// A person has asked to replace the copies that were made for a lower number.
+    /// A person has asked to replace each copy whose [`DiskFile::made_for`] is below this number.
     replaced_below: BTreeMap<Origin, u64>,
     /// The loss of the writes up to this number has been reported.
     reported_until: BTreeMap<Origin, u64>,
@@ -36,7 +36,8 @@ pub struct Data {
     /// The copies that were destroyed on request.
     given_up: Vec<DiskFile>,
     pub deleted_by_hand: Vec<DiskFile>,
-    /// These disks are younger than the cluster's backup, so their absence from the state is no delete.
+    /// The disks that are newer than the cluster's backup. The restored state lacks them, although
+    /// nobody has deleted them.
     pub unknown: BTreeSet<Origin>,
 }
 
@@ -64,8 +65,8 @@ fn server_to_reset(operation: &Operation) -> Option<InstanceId> {
 fn is_kept_for_undo(state: &State, operation: &Operation) -> bool {
     let coursework = state.coursework.get(&operation.project);
     let last = coursework.and_then(|coursework| coursework.replaced_disks.last());
-    let new = last.filter(|disk| disk.replaced_at == state.time);
-    let backup = new.and_then(|disk| state.backups.get(&disk.backup));
+    let just_replaced = last.filter(|disk| disk.replaced_at == state.time);
+    let backup = just_replaced.and_then(|disk| state.backups.get(&disk.backup));
     backup.is_some_and(|backup| backup.origin == operation.disk)
 }
 
@@ -116,7 +117,7 @@ impl Data {
                 }
             }
             Command::ReplaceInstance(replace) => {
-                // The policy of this time counts, although it may change before the host returns.
+                // The current policy decides, although it may change before the host returns.
                 let disk = Origin::Instance(replace.instance);
                 if is_dispensable(state, disk) {
                     self.replaced_below
@@ -156,7 +157,8 @@ impl Data {
         *below = (*below).max(epoch.into());
     }
 
-    /// Of a recovery, nobody has asked to destroy anything.
+    /// Gives up the disk that a restore replaces. A recovery is no request to destroy data, so it
+    /// gives up none.
     fn note_restore(&mut self, state: &State, operation: &Operation) {
         let job = operation.as_restore();
         if job.is_none_or(|job| job.is_recovery) {
@@ -232,7 +234,8 @@ impl Data {
         }
     }
 
-    fn is_asked(&self, state: &State, disk: Origin, file: &DiskFile) -> bool {
+    /// Returns whether a person has asked to replace or delete this copy of the disk.
+    fn may_be_destroyed(&self, state: &State, disk: Origin, file: &DiskFile) -> bool {
         let replaced_below = self.replaced_below.get(&disk);
         replaced_below.is_some_and(|number| file.made_for < *number)
             || (is_dispensable(state, disk) && !self.unknown.contains(&disk))
@@ -261,7 +264,7 @@ impl World {
             let data = &reference.data;
             let kept_as = data.kept_as.get(&(self.agents[agent].node, disk));
             let is_deleted = kept_as.is_some_and(|id| reference.state().volumes.get(id).is_none());
-            if is_deleted || data.is_asked(reference.state(), disk, &file) {
+            if is_deleted || data.may_be_destroyed(reference.state(), disk, &file) {
                 self.check.reference.data.given_up.push(file);
                 continue;
             }
@@ -298,12 +301,12 @@ impl World {
             || removed
                 .flat_map(files_of)
                 .any(|file| has_writes_of(file, &previous));
-        let is_asked = data.is_asked(reference.state(), disk, &previous)
+        let may_be_destroyed = data.may_be_destroyed(reference.state(), disk, &previous)
             || data
                 .given_up
                 .iter()
                 .any(|file| has_writes_of(file, &previous));
-        hold("C26", is_reported || is_asked, || {
+        hold("C26", is_reported || may_be_destroyed, || {
             format!("a guest on host {agent} uses a blank or older {disk}, and nobody was told")
         });
     }

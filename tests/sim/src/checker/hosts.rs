@@ -20,8 +20,8 @@ fn awaits_room(state: &State, operation: &Operation) -> bool {
 }
 
 impl World {
-    /// A restored cluster may start a second copy of a guest, and bills only what it knows. Of the
-    /// invariants about hosts, only C26 holds then.
+    /// Returns false once the cluster was restored from a backup. It may then start a second copy of
+    /// a guest, and bills only what it knows, so C26 is the only invariant about hosts that holds.
     pub(crate) fn knows_its_hosts(&self) -> bool {
         self.check.reference.restored_at.is_none()
     }

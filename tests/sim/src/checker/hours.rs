@@ -53,12 +53,12 @@ impl Hours {
             .as_ref()
     }
 
-    /// Looks at each second of the runs that have ended. The end of an open run is not decided yet.
+    /// Checks each second of the runs that have ended. The end of an open run is not decided yet.
     pub fn check(&self, runs: &[UsageInterval]) {
-        let of_students = runs.iter().filter(|run| {
+        let student_runs = runs.iter().filter(|run| {
             matches!(run.subject, Subject::Instance(_)) && self.0.contains_key(&run.project)
         });
-        for run in of_students {
+        for run in student_runs {
             let end = run.end.unwrap_or(run.start);
             for time in (run.start.0..end.0).step_by(1_000).map(TimestampMs) {
                 let is_allowed = self

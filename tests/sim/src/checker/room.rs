@@ -18,7 +18,7 @@ use super::hold;
 use crate::marks::Marks;
 use crate::world::World;
 
-/// A start that fits is granted sooner, so only a longer wait counts for the marks.
+/// A start that fits gets its grant within this time, so only a longer wait counts for the marks.
 const REAL_WAIT_MS: u64 = 3_000;
 
 #[derive(Default)]

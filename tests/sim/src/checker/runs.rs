@@ -42,8 +42,8 @@ struct Boot {
 }
 
 impl Boot {
-    /// Returns whether this boot still shuts down after a new start, which does not extend its grace
-    /// period.
+    /// Returns whether this boot is still shutting down although a new start was requested. The
+    /// start does not extend its grace period.
     fn is_being_replaced(&self, instance: &Instance, run: Option<&Run>) -> bool {
         instance.state == InstanceState::Stopping
             && run.is_some()

@@ -24,8 +24,8 @@ use rand::seq::IteratorRandom;
 use super::ops::{self, Made, name};
 use super::room;
 
-/// The limit for labs in a project, and for segments outside them. With few, commands meet the same
-/// ones.
+/// The limit for labs in a project, and for segments outside them. It is low, so that commands
+/// often act on the same resource.
 const RESOURCES_MAX: usize = 2;
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 const SEGMENTS: [&str; 3] = ["x", "y", "z"];
@@ -200,9 +200,11 @@ pub(super) fn launch(
     project: ProjectId,
     base: &str,
 ) -> Option<LaunchInstances> {
-    let how = (false, random.random_bool(0.3), None);
-    let what = (project, base, 1);
-    let Made::Command(command) = ops::launch((state, &Hosts::default()), random, what, how) else {
+    let placement = (false, random.random_bool(0.3), None);
+    let instances = (project, base, 1);
+    let Made::Command(command) =
+        ops::launch((state, &Hosts::default()), random, instances, placement)
+    else {
         return None;
     };
     let Command::LaunchInstances(mut launch) = *command else {
@@ -271,7 +273,8 @@ fn living(state: &State, project: ProjectId) -> impl Iterator<Item = &Instance> 
     instances.filter(|instance| instance.desired != DesiredState::Deleted)
 }
 
-/// The position after the last adds an interface, which only a stopped instance gets.
+/// Changes a random cable. The position after the last one adds an interface, which only a stopped
+/// instance accepts.
 fn set_cable(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Command> {
     let is_suitable = |instance: &&Instance| {
         instance.wiring.is_some() || instance.desired == DesiredState::Stopped
@@ -288,7 +291,8 @@ fn set_cable(random: &mut StdRng, state: &State, project: ProjectId) -> Option<C
     }))
 }
 
-/// Acts on one instance of a lab or a segment. Clients do not know those from their own launches.
+/// Acts on one instance of a lab or a segment. The ordinary operations miss these, because a client
+/// remembers only the instances of its plain launches.
 fn change_member(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Command> {
     let wired = living(state, project).filter(|instance| instance.wiring.is_some());
     let instance = wired.choose(random)?.id;

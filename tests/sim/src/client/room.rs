@@ -25,7 +25,7 @@ const ONE_DEVICE: &str = "g1.one";
 const TWO_DEVICES: &str = "g1.two";
 const DEVICE: &str = "gpu";
 const DEVICES_PER_HOST: u32 = 2;
-/// A second costs a cent.
+/// In nanos. A second costs a cent.
 const HOURLY_PRICE: u64 = 36_000_000_000;
 /// With more instances that should run, the queue would hardly ever reach a new one.
 const WAITING_MAX: usize = 6;
@@ -98,7 +98,7 @@ fn types() -> [InstanceType; 4] {
     ]
 }
 
-/// The choice depends on the log index, so it needs no draw.
+/// Returns the type for a launch. The log index chooses it, so that no random number is consumed.
 pub fn type_of_launch(state: &State) -> Option<&InstanceType> {
     let find = |text: &str| state.instance_types.get(&text.to_owned());
     let wanted = match state.index % 8 {
@@ -131,9 +131,10 @@ fn launch_with_devices(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    let how = (false, random.random_bool(0.3), None);
-    let what = (project, fresh, 1);
-    let Made::Command(mut command) = ops::launch((state, &Hosts::default()), random, what, how)
+    let placement = (false, random.random_bool(0.3), None);
+    let instances = (project, fresh, 1);
+    let Made::Command(mut command) =
+        ops::launch((state, &Hosts::default()), random, instances, placement)
     else {
         return None;
     };
@@ -143,14 +144,15 @@ fn launch_with_devices(
     let has_device = |host: &&nube_state::Node| device::named(host, DEVICE).next().is_some();
     let host = state.hosts().filter(has_device).choose(random)?;
     let takes_two = host.devices.len() > 1 && random.random_bool(0.4);
-    if takes_two { TWO_DEVICES } else { ONE_DEVICE }.clone_into(&mut launch.instance_type);
+    let instance_type = if takes_two { TWO_DEVICES } else { ONE_DEVICE };
+    instance_type.clone_into(&mut launch.instance_type);
     launch.sleep_policy = None;
     launch.instances.first_mut()?.node = host.facts.id;
     Some(*command)
 }
 
-/// Offers or withdraws a device, or records that it has vanished or is back. It still works on its
-/// host then, which is the worst case: a guest may have got it just before.
+/// Offers or withdraws a device, or records that it has vanished or is back. A vanished device still
+/// works on its host, which is the worst case: a guest may have got it just before.
 fn change_device(random: &mut StdRng, state: &State) -> Option<Command> {
     let host = state.hosts().choose(random)?;
     let rank = random.random_range(0..DEVICES_PER_HOST);

@@ -63,8 +63,8 @@ fn reopen_host(random: &mut StdRng, state: &State) -> Option<Command> {
     })
 }
 
-/// Takes the next step of a rotation. The simulated network has no keys, and its clients could not do
-/// without their access keys, so no secret leaks.
+/// Takes the next step of a rotation. None follows a leak: that would revoke the clients' access
+/// keys, and the simulated network has no certificates.
 fn rotate(random: &mut StdRng, state: &State, node: NodeId) -> Command {
     let members = member::present(state).map(|member| member.id).collect();
     let change = match ca::unfinished(state) {

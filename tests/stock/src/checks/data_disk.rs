@@ -21,8 +21,8 @@ fn write_markers(host: &Host, marker: &str) -> Result<()> {
 fn expect_markers(host: &Host, marker: &str) -> Result<()> {
     for guest in GUESTS {
         cluster::wait_for_login(host, guest)?;
-        let found = cluster::ssh(host, guest, "cat /srv/marker")?;
-        ensure!(found == marker, "the file in {guest} holds {found:?}");
+        let content = cluster::ssh(host, guest, "cat /srv/marker")?;
+        ensure!(content == marker, "the file in {guest} holds {content:?}");
     }
     Ok(())
 }

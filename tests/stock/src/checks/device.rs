@@ -12,7 +12,7 @@ fn in_guest(project: &str, script: &str) -> String {
     format!("cloudctl --project {project} exec trainer -- sh -ec '{script}'")
 }
 
-/// The disk is offered while the host's driver has it, and becomes usable when that lets go.
+/// Offers the disk while the host's driver has it. It becomes usable once `vfio-pci` takes it.
 pub fn is_offered(host: &mut Host) -> Result<()> {
     host.wait_for(&format!("cloudctl node offer h1 {ADDRESS} --as disk"))?;
     host.wait_for("(cloudctl doctor || true) 2>&1 | grep 'driver `nvme`'")?;

@@ -8,7 +8,7 @@ use crate::host::Host;
 
 const DISK: &str = "/dev/nvme0n1";
 const MARKER: &str = "a-tenants-confidential-text";
-/// It stands in for Ubuntu's, which likewise allows only libvirt's directories and sockets.
+/// This stands in for Ubuntu's profile, which also allows only libvirt's directories and sockets.
 const PROFILE: &str = "include <tunables/global>
 profile swtpm /usr/bin/swtpm {
   include <abstractions/base>
@@ -41,8 +41,8 @@ pub fn data_is_encrypted_and_returns_after_a_reboot(host: &mut Host) -> Result<(
         source == "/dev/mapper/nube",
         "the agent's files are on {source}"
     );
-    // The header is the control: it shows that the search reads what the host has written.
-    let has = |text: &str| {
+    // The cipher's name in the LUKS header proves that the search reads what the host has written.
+    let disk_contains = |text: &str| {
         let mut search = std::process::Command::new("sh");
         let script = r#"tar -cSf - "$1" 2>/dev/null | grep -qaF "$2""#;
         search
@@ -52,7 +52,7 @@ pub fn data_is_encrypted_and_returns_after_a_reboot(host: &mut Host) -> Result<(
         anyhow::Ok(search.status()?.success())
     };
     ensure!(
-        has("aes-xts-plain64")? && !has(MARKER)?,
+        disk_contains("aes-xts-plain64")? && !disk_contains(MARKER)?,
         "the disk is not encrypted"
     );
     Ok(())

@@ -6,7 +6,7 @@ use crate::cluster::{self, CONTAINER, VM};
 use crate::guide;
 use crate::host::Host;
 
-/// Starts an LXD container whose root has the user ID with which the range of 0.4.0 begins.
+/// Starts an LXD container whose root has the first user ID that release 0.4.0 gave to instances.
 pub fn start_lxd(host: &mut Host) -> Result<()> {
     host.run(
         "apt-get -qq update
@@ -75,7 +75,7 @@ pub fn controller_waits_for_its_address(host: &Host) -> Result<()> {
 }
 
 pub fn uninstall_leaves_only_other_programs(host: &mut Host) -> Result<()> {
-    // These have the user IDs of the first two instances.
+    // These two processes have the user IDs of the first two instances, and must survive.
     host.run(
         "base=$(sed -n 's/^uid_base = //p' /var/lib/nube/agent/agent.toml)
         for offset in 0 1; do

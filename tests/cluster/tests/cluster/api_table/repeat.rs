@@ -425,7 +425,7 @@ const CALLS: &[(&str, &str)] = &[
         "NodeService/SetNodeOvercommit",
         r#"{"node": "node-1", "vcpu_percent": 500, "disk_percent": 150}"#,
     ),
-    // A withdrawal, because the host may have no device to offer.
+    // This call withdraws an offer, because the host may have no device to offer.
     (
         "NodeService/OfferDevice",
         r#"{"node": "node-1", "address": "ff:1f.7"}"#,

@@ -1,5 +1,5 @@
-//! The CA and the cluster secret are replaced: as a routine that nobody notices, and after the theft of
-//! a controller's disk.
+//! The CA and the cluster secret are replaced: as a routine that nobody notices, and after the
+//! theft of a controller's disk.
 
 mod leak;
 
@@ -120,16 +120,16 @@ fn under_load(cloud: &Cloud, tenant: &Machine, work: impl FnOnce() -> Result<()>
             repeat(&|number| tenant.ctl(&["label", "instance", "web", &format!("call={number}")]))
         });
         let user = scope.spawn(|| repeat(&|_| cloud.ssh("web", &["true"])));
-        let worked = work();
+        let outcome = work();
         is_over.store(true, Ordering::Relaxed);
         for client in [writer, user] {
             let calls = client
                 .join()
                 .expect("no panic")
                 .context("a call under load")?;
-            ensure!(worked.is_err() || calls > 1, "there was no load");
+            ensure!(outcome.is_err() || calls > 1, "there was no load");
         }
-        worked
+        outcome
     })
 }
 

@@ -45,7 +45,7 @@ pub fn up_command(cloud: &Cloud, name: &str, content: &str) -> Result<String> {
     Ok(format!("lab up {} --no-wait", file.display()))
 }
 
-/// Returns the ids of all that a lab can make.
+/// Returns the ids of the project's instances, labs, networks and segments.
 fn inventory(cloud: &Cloud) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     for (line, field) in [
@@ -89,7 +89,7 @@ fn a_lab_is_made_whole_or_not_at_all_and_stays_in_its_project() -> Result<()> {
     cloud.verify_bill()
 }
 
-/// Leaves a quota that the lab fills exactly.
+/// Afterwards, the project has a quota that the lab fills exactly.
 fn too_little_quota_makes_nothing(cloud: &Cloud) -> Result<()> {
     let up = up_command(cloud, "pair", PAIR)?;
     let before = inventory(cloud)?;
@@ -123,7 +123,7 @@ fn apply_without_plan(cloud: &Cloud) -> Result<Result<(), tonic::Status>> {
     })
 }
 
-/// Leaves the lab `pair`.
+/// Afterwards, the lab `pair` runs, which the later steps need.
 fn the_plan_changes_nothing_and_has_the_price(cloud: &Cloud) -> Result<()> {
     let up = up_command(cloud, "pair", PAIR)?;
     let before = inventory(cloud)?;
@@ -240,7 +240,7 @@ fn containers_need_the_permission(cloud: &Cloud) -> Result<()> {
     refused_for(cloud, "lab reset light --yes --no-wait", FAILED, advice).map(drop)
 }
 
-/// A simulated host copies no disk, so this has a real one.
+/// A simulated host copies no disk, so this test uses a real host.
 #[test]
 #[ignore = "suite compute"]
 fn a_clone_is_on_the_same_segments_with_new_macs() -> Result<()> {

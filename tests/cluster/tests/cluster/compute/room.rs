@@ -24,7 +24,7 @@ const EXHAUSTED: i32 = 6;
 const SHARED: &str = "shared.small";
 /// What a VM of that type takes while it runs: 256 MiB, and QEMU's overhead.
 const RUNNING_MIB: i64 = 356;
-/// A host has room for this many of them, and for four if the overhead were forgotten.
+/// A [`SMALL_HOST`] has room for this many such VMs. Four would fit without the overhead.
 const SLOTS: usize = 3;
 const SMALL_HOST: Host = Host {
     memory_mib: 1_100,
@@ -126,7 +126,7 @@ fn a_host_whose_disk_is_reserved_for_saved_memory_refuses_with_that_cause() -> R
     let names = json(cloud, "list")?["instances"].take();
     assert_eq!(column(&names, "name"), ["web-1", "web-2"]);
 
-    // The same size fits if it keeps its memory, but cannot then change its mind.
+    // The same size fits if it keeps its memory, but a resize to the releasing type does not.
     let line = "launch micro --wait running --type kept.wide --name kept";
     ctl(cloud, line)?;
     ctl(cloud, "stop kept --wait")?;

@@ -110,7 +110,7 @@ impl Site {
     /// Turns a person's one-time codes on, and returns the recovery codes.
     pub async fn enroll(&self, login: &Api) -> Result<Vec<String>> {
         let request = login.request(v1::GetLoginSettingsRequest {})?;
-        let off = self
+        let settings = self
             .logins()
             .get_login_settings(request)
             .await?
@@ -118,12 +118,12 @@ impl Site {
         let request = login.request(v1::ChangeLoginSettingsRequest {
             request_id: request_id(),
             password: PASSWORD.into(),
-            code: shell(&format!("oathtool --totp -b {}", off.totp_secret))?,
+            code: shell(&format!("oathtool --totp -b {}", settings.totp_secret))?,
             totp: Some(true),
             ..Default::default()
         })?;
-        let on = self.logins().change_login_settings(request).await?;
-        Ok(on.into_inner().recovery_codes)
+        let enrolled = self.logins().change_login_settings(request).await?;
+        Ok(enrolled.into_inner().recovery_codes)
     }
 
     pub async fn log_in(&self, email: &str, password: &str, code: &str) -> Result<Api> {

@@ -20,7 +20,8 @@ setsid vi ~/essay <>/tmp/keys >/dev/null 2>&1 &
 sleep 2; printf iunsaved >/tmp/keys
 (n=0; while n=$((n + 1)); do echo $n >>/tmp/count; echo $n >>~/count; sync; sleep 0.1; done) </dev/null >/dev/null 2>&1 &
 "#;
-/// It drops the page cache, so that the disk itself must have every number once.
+/// Prints the last number, and fails at a gap or a repetition. The script drops the page cache
+/// first, so that it reads the disk itself.
 const COUNT: &str = "sync; echo 3 >/proc/sys/vm/drop_caches; \
     awk '$1 != FNR { exit 1 } END { print FNR }' ~/count /tmp/count";
 

@@ -149,6 +149,7 @@ fn dhcp_ospf_and_vrrp_cross_two_hosts_and_go_on_after_a_move() -> Result<()> {
     cloud.verify_bill()
 }
 
+/// Installs `guest/frames.rs` in the server as the program `frames`.
 fn put_sender(server: Server<'_>) -> Result<()> {
     let path = server.cloud.scratch().join("frames");
     Probe::compile(
@@ -309,7 +310,7 @@ fn only_an_allowed_container_on_a_segment_configures_its_network() -> Result<()>
         "a container without a segment"
     );
 
-    // A route of the guest's own makes no way out, and a broken network leaves the terminal.
+    // A route that the guest adds opens no way out, and `exec` works without the guest's network.
     let address = text(&cloud.json(&["show", "plain"])?, "private_ip")?;
     open.await_answer(&address)?;
     wired.run("ip route replace default via 10.0.0.1 dev eth0 onlink")?;

@@ -193,7 +193,8 @@ pub fn resume_memory(world: &mut World) -> Result<Played> {
         .guest(&guest.id)
         .replace_disk(guest.disk.clone());
     world.ok(&format!("exec {} -- test -e /tmp/{name}", guest.name))?;
-    // The model restores other snapshots onto any type, which memory does not allow.
+    // The snapshot must go: the model restores snapshots onto any type, and one with memory needs
+    // its own.
     world.ok(&format!("snapshot delete {name}"))?;
     world.model.snapshots.remove(&name);
     let restored = world.changed(&guest.id)?;

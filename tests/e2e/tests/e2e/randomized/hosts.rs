@@ -68,8 +68,8 @@ pub fn back_up_cluster(world: &mut World) -> Result<Played> {
 /// Replaces the CA and the cluster secret, which no guest or client may notice.
 pub fn rotate_keys(world: &mut World) -> Result<Played> {
     world.admin("cluster rotate-ca")?;
-    let generation: u64 = rand::Rng::random(&mut world.random);
-    let file = world.file(&format!("secret-{generation:x}"));
+    let file_suffix: u64 = rand::Rng::random(&mut world.random);
+    let file = world.file(&format!("secret-{file_suffix:x}"));
     world.admin(&format!("cluster rotate-secret {file}"))?;
     world.admin("cluster rotate-ca --finish")?;
     check::everything(world).map(Some)

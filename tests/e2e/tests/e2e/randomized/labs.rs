@@ -31,7 +31,8 @@ fn in_course(world: &World, line: &str) -> Result<String> {
     world.admin(&format!("--project {PROJECT} {line}"))
 }
 
-/// The other lab's pings are the control, and must never see those of the first.
+/// Checks where the frames of the lab `one` arrive. The lab `two` is the control: its own pings must
+/// pass, and it must never see a frame of `one`.
 fn check(world: &World, cable: Cable) -> Result<()> {
     let server = |name| Server {
         cloud: &world.cloud,

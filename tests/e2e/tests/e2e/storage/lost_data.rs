@@ -54,7 +54,8 @@ fn shows(cloud: &Cloud, line: &str, wanted: &str) -> Result<String> {
     })
 }
 
-/// Saves the cluster, and returns the function that restores it.
+/// Backs the cluster up, and returns a function that restores it. Its argument says whether the
+/// restore replaces an existing cluster.
 fn back_up_cluster(cloud: &Cloud) -> Result<impl Fn(bool) -> Result<()>> {
     let [target, secret] = ["target", "secret"].map(|name| cloud.scratch().join(name));
     fs::copy(cloud.dir().join("controller-1/cluster.secret"), &secret)?;
@@ -66,7 +67,8 @@ fn back_up_cluster(cloud: &Cloud) -> Result<impl Fn(bool) -> Result<()>> {
     Ok(move |replaces| cloud.restore(&target, &secret, replaces)?.ok().map(drop))
 }
 
-/// Waits until the cluster has confirmed a mark of the host after this time, and returns its time.
+/// Waits until the cluster has confirmed a mark of the host's data directory that is newer than
+/// `earlier_ms`. Returns the time of that mark.
 fn await_mark(cloud: &Cloud, node: &str, earlier_ms: u64) -> Result<u64> {
     eventually("the host adds a mark", LIMIT, || {
         let host = cloud.json(&["node", "show", node])?;

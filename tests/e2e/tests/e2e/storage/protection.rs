@@ -83,7 +83,7 @@ fn a_local_volume_is_restored_in_place() -> Result<()> {
 
 const DATA_BYTES: u64 = 8 << 20;
 
-/// Returns how much the agent and its programs read for a command.
+/// Returns the bytes that the agent and its child processes read during a command.
 fn bytes_read(cloud: &Cloud, line: &str) -> Result<u64> {
     let path = format!("/proc/{}/io", cloud.process("node-1")?.pid);
     let total = || -> Result<u64> {

@@ -24,7 +24,7 @@ impl Sleepers {
         })
     }
 
-    /// Such a VM has no process, and gets none before a grant.
+    /// Returns whether the VM sleeps and lacks room. It then has no process until a grant.
     pub fn sleeps_without_room(&self, id: InstanceId) -> bool {
         self.journals
             .get(&id)
@@ -44,7 +44,8 @@ impl Sleepers {
             .filter(|cause| journal.orders.runs || *cause == Cause::Shutdown)
     }
 
-    /// Makes the entries of a VM that stays asleep. Returns the mark of a change.
+    /// Updates the journal of a VM that stays asleep: it asks for room or releases it. Returns the
+    /// mark of a change.
     fn settle(&mut self, id: InstanceId) -> Option<&'static str> {
         let journal = self.journals.get_mut(&id)?;
         if journal.request() == Some(true) {
@@ -87,7 +88,8 @@ impl Sleepers {
 }
 
 impl World {
-    /// Wakes a VM that has a cause and its room. `is_needed` stands for traffic or its host's work.
+    /// Wakes a resting VM if it has both a cause and room. `is_needed` simulates traffic for it, or
+    /// work that its host has to do on it.
     pub(super) fn rest(
         &mut self,
         agent: usize,

@@ -1,4 +1,4 @@
-//! After the variants for a leak, a removed controller's files open nothing.
+//! After the rotations with `--leaked`, a removed controller's files open nothing.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn accept_ca(cloud: &Cloud, controller: &str, more: &[&str]) -> Result<String> {
         .to_owned())
 }
 
-/// Pastes the line for the host `name` on `host`.
+/// Runs `join --again` on `host`, with a token that was made for the host `name`.
 fn paste_token(cloud: &Cloud, name: &str, host: &str) -> Result<String> {
     let added = json(cloud, &format!("node add {name}"))?;
     let mut join = clean_command(bin("cloudctl")?);
@@ -204,10 +204,10 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     assert!(ended.to_string().contains("authentication"), "{ended}");
     runtime.block_on(site.log_in(EMAIL, PASSWORD, ""))?;
 
-    let slip = paste_token(cloud, "node-2", "node-1").expect_err("another host's token");
+    let refusal = paste_token(cloud, "node-2", "node-1").expect_err("another host's token");
     assert!(
-        format!("{slip:#}").contains("this host is `node-1`"),
-        "{slip:#}"
+        format!("{refusal:#}").contains("this host is `node-1`"),
+        "{refusal:#}"
     );
     for host in ["node-1", "node-2"] {
         join_again(cloud, host)?;

@@ -15,7 +15,7 @@ const LESSON_MIB: i64 = 3 * 616;
 
 struct School {
     cloud: Cloud,
-    /// The day of the lessons, which does not come during the test.
+    /// The weekday of the lessons. It is three days ahead, so none begins during the test.
     day: String,
 }
 

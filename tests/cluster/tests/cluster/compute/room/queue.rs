@@ -19,6 +19,7 @@ struct Server {
     state: String,
     reason: String,
     holds_room: bool,
+    /// The number of instances before it in the queue.
     ahead: i64,
     /// It is 0 unless the instance waits.
     deadline_ms: i64,
@@ -84,7 +85,8 @@ fn servers(cloud: &Cloud) -> Result<Vec<Server>> {
     Ok(servers)
 }
 
-/// Waits until this many servers run and all others that should run wait. Returns the queue in its order.
+/// Waits until this many servers run, and all others are stopped or queued. Returns the queue in
+/// its order.
 fn settled_queue(cloud: &Cloud, running: usize) -> Result<Vec<Server>> {
     cloud.until(&format!("{running} servers run"), || {
         let (mut queue, others): (Vec<_>, Vec<_>) =
@@ -112,11 +114,12 @@ fn assert_explains_wait(queue: &[Server]) {
 /// Checks that neither project gets two places ahead of the other while both have servers left.
 fn assert_takes_turns(queue: &[Server]) {
     let order = Vec::from_iter(queue.iter().map(Server::project));
-    let of_project =
-        |part: &[&str]| PROJECTS.map(|name| part.iter().filter(|of| **of == name).count());
-    let [red, blue] = of_project(&order);
+    let count_by_project = |part: &[&str]| {
+        PROJECTS.map(|name| part.iter().filter(|project| **project == name).count())
+    };
+    let [red, blue] = count_by_project(&order);
     for length in 0..=2 * red.min(blue) {
-        let [red, blue] = of_project(&order[..length]);
+        let [red, blue] = count_by_project(&order[..length]);
         assert!(red.abs_diff(blue) <= 1, "{order:?}");
     }
 }

@@ -12,8 +12,9 @@ use crate::compute::debian;
 use crate::compute::foreign::catalog;
 
 const BOOT_MAX: Duration = Duration::from_secs(600);
-/// It reads the random bytes first. `cloudctl ssh` checks the host key that the server presents.
-const WHO: &str = r#"echo random=$(head -c 16 /dev/urandom | md5sum)
+/// Prints each part of a guest's identity, the random bytes first. `cloudctl ssh` checks the host
+/// key that the server presents.
+const IDENTITY: &str = r#"echo random=$(head -c 16 /dev/urandom | md5sum)
 read -r id </etc/machine-id; echo machine-id=$id
 read -r id </var/lib/dbus/machine-id; echo dbus-id=$id
 read -r id </proc/sys/kernel/random/boot_id; echo boot-id=$id
@@ -34,9 +35,9 @@ fn copies_differ(cloud: &Cloud, count: u32) -> Result<()> {
         &format!("clone source copy --memory --count {count} --wait-timeout 900"),
     )?;
     let copies = Vec::from_iter((1..=count).map(|number| format!("copy-{number}")));
-    let mut before = vec![facts(cloud, "source", WHO)?];
+    let mut before = vec![facts(cloud, "source", IDENTITY)?];
     for name in &copies {
-        before.push(facts(cloud, name, WHO)?);
+        before.push(facts(cloud, name, IDENTITY)?);
         cloud.ssh(
             name,
             &["grep -qs 1234567 /proc/[0-9]*/cmdline && getent hosts source"],
@@ -51,13 +52,13 @@ fn copies_differ(cloud: &Cloud, count: u32) -> Result<()> {
     })?;
     ctl(cloud, "identity copy-1 --check")?;
 
-    let mut after = vec![facts(cloud, "source", WHO)?];
+    let mut after = vec![facts(cloud, "source", IDENTITY)?];
     for (name, earlier) in copies.iter().zip(&before[1..]) {
         // One at a time, because systemd gives up on its generators in a guest that is starved.
         cloud.ssh(name, &["sudo systemd-run --on-active=1 systemctl reboot"])?;
         let rebooted = eventually(&format!("{name} has rebooted"), BOOT_MAX, || {
             std::thread::sleep(Duration::from_secs(2));
-            let now = facts(cloud, name, WHO)?;
+            let now = facts(cloud, name, IDENTITY)?;
             ensure!(now["boot-id"] != earlier["boot-id"], "it has not");
             Ok(now)
         })?;

@@ -214,7 +214,8 @@ fn a_resumed_vm_keeps_its_raised_memory_limit_after_an_aborted_move() -> Result<
     cloud.ssh("writer", &["echo kept >/run/in-memory"])?;
     let read = || cloud.ssh("writer", &["cat /run/in-memory"]);
     let before = memory_limit_mib(&id)?;
-    // A write to a hole of the shared file allocates a page there too, so a move is not needed for it.
+    // The limit is raised before any move, because a write to a hole of the shared memory file
+    // allocates a page in that file too.
     let booted = memory_limit_mib(&text(&cloud.json(&["show", "first"])?, "id")?)?;
     assert!(
         before > booted,

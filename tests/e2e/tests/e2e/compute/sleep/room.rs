@@ -181,7 +181,7 @@ fn three_hosts_carry_three_times_their_memory_through_a_timetable() -> Result<()
     ctl(cloud, "child allow --children 18")?;
     for class in 0..CLASSES {
         prepare_class(cloud, class)?;
-        // The last class works on, so the first lesson has to take its room.
+        // The last class stays awake, so the first lesson has to take its room.
         if class + 1 < CLASSES {
             ctl(cloud, &format!("class sleep c{class}"))?;
         }

@@ -1,5 +1,5 @@
-//! An exam closes every way between a student's project and the outside. Bob sits none, and is the
-//! control.
+//! An exam closes every way between a student's project and the outside. Bob has no exam, and
+//! is the control.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::process::Command;

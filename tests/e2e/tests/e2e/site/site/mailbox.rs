@@ -87,7 +87,7 @@ impl Mailbox {
         all.is_empty()
     }
 
-    /// Returns over how many connections the letters have come.
+    /// Returns the number of SMTP connections that have delivered a letter.
     pub fn connections(&self) -> usize {
         let all = self.received.lock().unwrap_or_else(PoisonError::into_inner);
         let ports = all.iter().map(|letter| letter["client_port"].as_u64());

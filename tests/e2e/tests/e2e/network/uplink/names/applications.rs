@@ -25,17 +25,18 @@ const OPEN_TERMINAL: &str = r#"
         socket.onmessage = event => window.printed += event.data;
     });"#;
 
-/// This needs the package registries, so it comes before the test leaves their network.
+/// Installs the applications, and returns their directory. This needs the package registries, so
+/// it runs before the test enters its own network namespace.
 fn tools() -> Result<String> {
     let mut script = Command::new(workspace().join("tests/app-tools"));
     Ok(run(script.arg("apps"))?.ok()?.trim().to_owned())
 }
 
-/// Starts the applications in the network of the container `dev`. They end with the result.
+/// Starts the applications in the network of the container `dev`. Dropping the result ends them.
 fn start(cloud: &Cloud, tools: &str, blog: &str) -> Result<Running> {
     let network = cloud.ssh("dev", &["readlink /proc/self/ns/net"])?;
     let network = network.trim().replace('[', "\\[");
-    let entrance = shell(&format!(
+    let namespace_file = shell(&format!(
         "find /proc/[0-9]*/ns/net -lname '{network}' 2>/dev/null | head -n 1"
     ))?;
     let home = cloud.scratch().join("applications");
@@ -43,7 +44,7 @@ fn start(cloud: &Cloud, tools: &str, blog: &str) -> Result<Running> {
     let log = File::create(cloud.scratch().join("applications.log"))?;
     let script = include_str!("applications.sh");
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", entrance.trim()));
+    command.arg(format!("--net={}", namespace_file.trim()));
     command.args(["unshare", "--pid", "--kill-child", "--mount-proc"]);
     command.args(["bash", "-c", script, "applications", tools, blog]);
     Running::spawn(

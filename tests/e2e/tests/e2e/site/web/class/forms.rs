@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use nube_e2e::web::{Login, Visitor};
-
 use nube_harness::Cloudctl;
 
 use super::{ADA, BOB, School, ctl, email, project};
