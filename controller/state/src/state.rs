@@ -83,7 +83,7 @@ pub struct Derived {
     pub attendances: OrdSet<(String, ProjectId)>,
     /// The parent and the name of each class in which an e-mail address assists.
     pub assistances: OrdSet<(String, ProjectId, String)>,
-    /// The instances that a hard limit holds asleep.
+    /// The instances that a hard limit, class hours or a collection holds asleep.
     pub held_asleep: OrdSet<InstanceId>,
     /// The instances that wait for room, in the order in which they get it.
     pub waiting: OrdSet<crate::compute::room::queue::Place>,

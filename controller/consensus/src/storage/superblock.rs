@@ -33,7 +33,8 @@ const COPY_EVERY: u64 = 4096;
 /// While the log is busy, the mark is at most this old. Smaller: more syncs in addition to those of
 /// the log. Larger: a longer end of the log could vanish unnoticed.
 pub(crate) const MARK_INTERVAL: Duration = Duration::from_secs(1);
-/// With more, a disk that loses synced data in a power cut could hide a longer run of routine entries.
+/// While the log gets only routine entries, the mark is synced this often. Larger: a disk that
+/// loses synced data in a power cut could hide a longer run of those entries.
 const ROUTINE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,13 +188,12 @@ impl Superblock {
     /// Writes what [`Superblock::note`] postponed, and syncs it unless it is routine.
     pub(crate) fn settle(&mut self) -> Result<(), Error> {
         let sync_age = self.files.now().saturating_sub(self.synced_at);
-        match (
-            self.dirty,
-            self.has_data || sync_age >= ROUTINE_SYNC_INTERVAL,
-        ) {
-            (false, _) => Ok(()),
-            (true, true) => self.write(),
-            (true, false) => self.write_spare_copy(),
+        if !self.dirty {
+            Ok(())
+        } else if self.has_data || sync_age >= ROUTINE_SYNC_INTERVAL {
+            self.write()
+        } else {
+            self.write_spare_copy()
         }
     }
 
@@ -212,7 +212,8 @@ impl Superblock {
         self.write()
     }
 
-    /// Writes the copy that is not the newest synced one, so that one stays whole in a crash.
+    /// Writes the spare copy without a sync. The other copy is the newest synced one, and stays
+    /// whole in a crash.
     fn write_spare_copy(&mut self) -> Result<(), Error> {
         let version = self.version + 1;
         let bytes = encode(version, &self.content);

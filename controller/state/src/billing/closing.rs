@@ -113,7 +113,7 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
         .then(|| "a host with running instances has not reported since it ended".to_owned())
 }
 
-/// Holds the past months when invoices become available, as no seller could be set before.
+/// Defers the past months when invoices become available, as no seller could be set before.
 pub(crate) fn defer_past_months(state: &mut State) {
     let month = UtcMonth::containing(state.time);
     if books::first_open(state) < month {

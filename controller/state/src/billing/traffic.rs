@@ -59,7 +59,7 @@ pub struct Departed {
 }
 
 impl TrafficCounter {
-    fn of(state: &State, instance: InstanceId, epoch: PlacementEpoch) -> Self {
+    fn get_or_new(state: &State, instance: InstanceId, epoch: PlacementEpoch) -> Self {
         let existing = state.traffic_counters.get(&instance).cloned();
         existing.unwrap_or(Self {
             instance,
@@ -73,8 +73,9 @@ impl TrafficCounter {
         })
     }
 
-    /// Returns what has been counted of a placement's totals, outbound and inbound. It is `None` for
-    /// a placement whose further traffic is lost, because later ones have followed.
+    /// Returns what has been counted of a placement's totals, outbound and inbound. A later
+    /// placement becomes the current one, and starts at zero. The result is `None` for a placement
+    /// whose further traffic is lost, because later ones have followed.
     fn counted(&mut self, epoch: PlacementEpoch) -> Option<(&mut u64, &mut u64)> {
         if epoch > self.epoch {
             self.epoch = epoch;
@@ -94,7 +95,7 @@ impl TrafficCounter {
 
 /// Keeps counting a placement that ends now, so that a move or a rebuild hides no traffic.
 pub(crate) fn note_departure(state: &mut State, instance: &Instance) {
-    let mut counter = TrafficCounter::of(state, instance.id, instance.epoch);
+    let mut counter = TrafficCounter::get_or_new(state, instance.id, instance.epoch);
     let Some((&mut reported_out, &mut reported_in)) = counter.counted(instance.epoch) else {
         return;
     };
@@ -105,6 +106,7 @@ pub(crate) fn note_departure(state: &mut State, instance: &Instance) {
             reported_out,
             reported_in,
         });
+        // The next placement becomes the current one, so late totals go to `departed`.
         counter.counted(PlacementEpoch(instance.epoch.0.saturating_add(1)));
         state.traffic_counters.put(counter);
     }
@@ -112,7 +114,7 @@ pub(crate) fn note_departure(state: &mut State, instance: &Instance) {
 
 /// Returns whether a host's totals have bytes that the ledger would still take.
 pub fn has_grown(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool {
-    let mut counter = TrafficCounter::of(state, totals.instance, totals.epoch);
+    let mut counter = TrafficCounter::get_or_new(state, totals.instance, totals.epoch);
     let counted = counter.counted(totals.epoch);
     had_placement(state, node, totals)
         && counted
@@ -229,7 +231,7 @@ fn count_totals(
     allowance: &mut Allowance,
     left: &mut Remaining,
 ) {
-    let mut counter = TrafficCounter::of(state, totals.instance, totals.epoch);
+    let mut counter = TrafficCounter::get_or_new(state, totals.instance, totals.epoch);
     let room_out = u64::MAX - counter.bytes_out;
     let room_in = u64::MAX - counter.bytes_in;
     let Some((counted_out, counted_in)) = counter.counted(totals.epoch) else {

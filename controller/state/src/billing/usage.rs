@@ -150,8 +150,8 @@ pub(crate) fn begin_metering(
     put(state, run);
 }
 
-/// Like [`begin_metering`], for storage whose run this entry may have closed already. An entry has only one
-/// transition for a subject, so that one then records both the end and the new start.
+/// Like [`begin_metering`], for storage whose run this entry may have closed already. An entry has
+/// only one transition for a subject, so that one then records both the end and the new start.
 pub(crate) fn meter_again(
     state: &mut State,
     subject: Subject,

@@ -226,7 +226,7 @@ pub(crate) fn adopt_instance(
     })
 }
 
-/// Has a host inspected whose copy of a disk has just become a stray one.
+/// Orders the inspection of a host whose copy of a disk has just become a stray one.
 fn inspect_former_host(state: &mut State, node: NodeId) {
     let host = state.nodes.get(&node);
     if host.is_some_and(|host| !host.trust.gone && host.can(Ability::Restores)) {

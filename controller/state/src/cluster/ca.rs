@@ -16,7 +16,8 @@ use crate::cluster::event::Note;
 use crate::cluster::{member, secret, trust};
 use crate::{JoinRole, Kind, Node, Outcome, Refusal, State};
 
-/// A routine rotation then finishes by itself. Until then, people update the tools that cannot follow.
+/// A routine rotation finishes by itself after this many days. People need that time to update the
+/// tools that cannot change their CA by themselves.
 pub const ROTATION_DAYS: u64 = 30;
 
 /// The SHA-256 of a CA's certificate.
@@ -65,6 +66,7 @@ impl Rotation {
         host.trust.ca != Some(self.new_ca) && (self.stage == Stage::Finished || !has_old_ca)
     }
 
+    /// Returns whether hosts may change their certificates, and this one has not done so yet.
     pub fn awaits(&self, host: &Node) -> bool {
         self.stage != Stage::Controllers && host.trust.ca != Some(self.new_ca)
     }
@@ -181,7 +183,7 @@ pub(super) fn check_members(state: &State, members: &[u64]) -> Result<(), Refusa
 }
 
 pub(crate) fn change(state: &mut State, change: ChangeCa) -> Result<Outcome, Refusal> {
-    let changed = match change {
+    let updated_rotation = match change {
         ChangeCa::Begin {
             new_ca,
             is_after_leak,
@@ -209,7 +211,7 @@ pub(crate) fn change(state: &mut State, change: ChangeCa) -> Result<Outcome, Ref
         ChangeCa::Finish { force } => finish(state, force)?,
     };
     if let Some(cluster) = &mut state.cluster {
-        cluster.ca = changed.or(cluster.ca);
+        cluster.ca = updated_rotation.or(cluster.ca);
     }
     Ok(Outcome::Done)
 }

@@ -346,13 +346,9 @@ pub(crate) fn set_reachable(
     state: &mut State,
     command: &SetNodeReachable,
 ) -> Result<Outcome, Refusal> {
-    if command.reachable
-        && state
-            .nodes
-            .get(&command.node)
-            .and_then(Node::data_fault)
-            .is_some()
-    {
+    // A host with a faulty data directory stays unreachable, so that it gets no orders.
+    let data_fault = state.nodes.get(&command.node).and_then(Node::data_fault);
+    if command.reachable && data_fault.is_some() {
         return Ok(Outcome::Done);
     }
     let index = state.index;

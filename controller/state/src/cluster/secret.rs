@@ -135,7 +135,7 @@ pub fn begin_generation(state: &mut State, id: GenerationId, is_after_leak: bool
     }
 }
 
-/// Ends what a thief can derive from the secret and the state.
+/// Revokes the credentials that a thief can derive from the secret and the state.
 fn revoke_credentials(state: &mut State) {
     access_key::forget_all(state);
     for hash in Vec::from_iter(state.join_tokens.iter().map(Record::key)) {

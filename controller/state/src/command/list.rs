@@ -101,6 +101,14 @@ pub(super) const fn versions_are_in_order(versions: &[u32]) -> bool {
     index == versions.len() && versions[index - 1] <= version::MAX
 }
 
+/// Which state an audit record is built from. A command that deletes its resource needs the state
+/// before. Records are part of the state hash, so a command's choice never changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum When {
+    Before,
+    After,
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
@@ -111,12 +119,4 @@ mod test {
         assert!(!versions_are_in_order(&[0, 2, 1, version::MAX]));
         assert!(!versions_are_in_order(&[0, version::MAX + 1]));
     }
-}
-
-/// Which state an audit record is built from. A command that deletes its resource needs the state
-/// before. Records are part of the state hash, so a command's choice never changes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    Before,
-    After,
 }

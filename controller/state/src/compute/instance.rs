@@ -225,7 +225,7 @@ pub struct Instance {
     /// The value is `None` until a host has made this placement's own disk.
     #[n(53)]
     pub own_disk: Option<crate::storage::loss::OwnDisk>,
-    /// It should have run when it was stopped for a missing disk, and starts when that is back.
+    /// It was meant to run when a missing disk stopped it, so it starts when the disk is back.
     #[cbor(n(54), skip_if = "std::ops::Not::not")]
     pub ran_until_loss: bool,
     /// The owner's limit for a shutdown. See [`Instance::stop_grace_ms`].
@@ -234,10 +234,11 @@ pub struct Instance {
     /// Its further interfaces, and its place in a lab.
     #[n(56)]
     pub wiring: Option<Box<crate::network::segment::wiring::Wiring>>,
-    /// It is `None` for an instance that keeps its room.
+    /// The value is `None` for an instance that keeps its room.
     #[n(57)]
     pub room: Option<Box<crate::compute::room::Room>>,
-    /// Its disk has not run yet, and goes with the [memory](crate::storage::snapshot::memory) of its image.
+    /// Its disk has not run yet, so its first start may resume the
+    /// [memory](crate::storage::snapshot::memory) of its image.
     #[cbor(n(58), skip_if = "std::ops::Not::not")]
     pub resumes_memory: bool,
 }

@@ -27,7 +27,8 @@ pub const OF_CLASS: &str = "lab";
 
 /// The name of the network that a project's labs share.
 pub const NETWORK: &str = "labs";
-/// Exercises like to use 10.0.0.0/24, which would collide with the default network. Hardly any uses this.
+/// Many exercises use 10.0.0.0/24, which would collide with the default network. Hardly any
+/// exercise uses this range.
 pub const NETWORK_RANGE: Ipv4Prefix = Ipv4Prefix::fixed([172, 30, 252, 0], 22);
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -40,7 +41,7 @@ pub struct Lab {
     pub name: Name,
     #[n(3)]
     pub network: NetworkId,
-    /// It is `None` for a student's copy.
+    /// The value is `None` for a student's copy.
     #[n(4)]
     pub own_definition: Option<Definition>,
     #[n(5)]
@@ -193,9 +194,9 @@ impl Lab {
             Some(_) => Some(self),
             None => of_seat(state, self.project),
         };
-        let found =
+        let definition =
             source.and_then(|source| Some((source.own_definition.as_ref()?, source.project)));
-        found.ok_or_else(|| {
+        definition.ok_or_else(|| {
             Refusal::conflict(Kind::Lab, &self.name, "has lost its class; delete it")
         })
     }

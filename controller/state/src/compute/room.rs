@@ -7,8 +7,9 @@
 //!    └── a grant on its host, or the end of a move ◄── waiting ── deadline ──► released
 //! ```
 //!
-//! A host gets a start that waits as a stop, so it needs no rule of its own for that. A sleeping VM's
-//! host promises in its journal not to wake it, and is bound until a grant names that entry.
+//! While a start waits, the host is sent a stop, so it needs no rule of its own for waiting. The
+//! host of a sleeping VM records a *release* in its journal: a promise not to wake the VM. The
+//! promise holds until a grant names that release, and so *undoes* it.
 
 pub mod grant;
 pub mod queue;
@@ -42,7 +43,7 @@ pub struct Room {
     /// It neither sleeps nor stops for a lesson, so it may hold only room that no lesson needs.
     #[n(2)]
     pub is_firm: bool,
-    /// What its type asks for.
+    /// The devices that its type asks for.
     #[n(3)]
     pub need: Option<Devices>,
     /// The numbers of its host's devices that it holds.
@@ -288,6 +289,7 @@ pub(crate) fn follow(state: &State, before: Option<&Instance>, after: &mut Insta
     }
 }
 
+/// Releases the room of an instance that has stopped, has saved its memory, or lacks its devices.
 fn follow_held(state: &State, before: &Instance, after: &mut Instance) {
     let begun_move = moves::begun(state, after.id).and_then(|operation| operation.as_move());
     let restarts_after_move =
@@ -337,6 +339,8 @@ fn resume(state: &State, instance: &mut Instance) {
     }
 }
 
+/// Updates an instance without room. If it must boot again, it becomes pending. If its guest runs
+/// without a grant, it takes the room.
 fn follow_released(state: &State, before: &Instance, after: &mut Instance) {
     let has_no_guest = after.applied_generation >= after.generation
         || after.state == InstanceState::Stopped

@@ -251,7 +251,8 @@ fn project_of(owner: &Owner) -> ProjectId {
     }
 }
 
-/// Begins the period that follows the one that ends at `after`. It ignores any other timetable.
+/// Begins the period that follows the one that ends at `after`. Nothing changes if the timetable
+/// has another period by now.
 #[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
 pub(crate) fn advance(
     state: &mut State,
@@ -306,6 +307,7 @@ fn put(state: &mut State, owner: &Owner, timetable: Option<Timetable>) {
     }
 }
 
+/// Stores the timetable with this period, and starts, halts or puts to sleep its instances.
 fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
     let projects = match owner {
         Owner::Instance(project, _) => vec![*project],
@@ -340,7 +342,7 @@ fn enter(state: &mut State, owner: &Owner, week: Week, period: Period) {
         }
     });
     for id in Vec::from_iter(affected.map(|instance| instance.id)) {
-        // The turn of an earlier server of its lab may have changed it.
+        // The instance is read again, because starting another server of its lab may change it.
         let Some(instance) = state.instances.get(&id).cloned() else {
             continue;
         };

@@ -45,7 +45,7 @@ pub struct Class {
     pub handouts: Vec<Handout>,
     #[n(5)]
     pub collections: Vec<Collection>,
-    /// The last exam that was set for the whole class. Only its times count, for those who join.
+    /// The last exam that was set for the whole class. Students who join later get its times.
     #[n(6)]
     pub exam: Option<Exam>,
     /// Where withdrawn handouts have left files, in which students may have written.
@@ -331,7 +331,7 @@ pub(crate) fn advance(state: &mut State, project: ProjectId) -> Result<Outcome, 
 
 /// Returns an id for an operation that the state machine starts by itself.
 fn operation_id(state: &State, server: InstanceId) -> OperationId {
-    // An odd factor gives each log index its own digits.
+    // The factor is odd, so that different log indexes give different ids.
     const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
     OperationId(server.0 ^ state.index.wrapping_mul(SPREAD))
 }
@@ -405,8 +405,8 @@ pub(crate) fn note(state: &State, command: &ChangeClass) -> Note {
         ClassEdit::Collect(collection) => ("class.collect", collection.name.to_string()),
         ClassEdit::DeleteCollection(id) => {
             let mut collections = class.into_iter().flat_map(|class| &class.collections);
-            let found = collections.find(|collection| collection.id == *id);
-            let name = found.map(|collection| collection.name.to_string());
+            let deleted = collections.find(|collection| collection.id == *id);
+            let name = deleted.map(|collection| collection.name.to_string());
             ("class.delete_collection", name.unwrap_or_default())
         }
         ClassEdit::SetExam(_, Some(_)) => ("class.exam", "set".to_owned()),

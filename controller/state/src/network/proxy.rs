@@ -21,7 +21,7 @@ use crate::table::Record;
 use crate::{Kind, Node, Outcome, Refusal, State, resource};
 
 /// The waits after failures. Let's Encrypt allows five failed validations of a name in an hour.
-const ORDERS: Backoff = Backoff::Steps(&[15, 120, 600, 1_800, 3_600, 6 * 3_600]);
+const ORDER_RETRIES: Backoff = Backoff::Steps(&[15, 120, 600, 1_800, 3_600, 6 * 3_600]);
 
 /// The record stays after the domain is removed, so that an edge that was away learns of that.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -201,7 +201,7 @@ pub(crate) fn follow_sockets(state: &mut State, before: &BTreeSet<SocketAddr>) {
 
 /// Returns when to try again after this many earlier failures.
 pub(crate) fn retry_at(now: TimestampMs, failures: u32, asked_seconds: u32) -> TimestampMs {
-    let pause_ms = ORDERS
+    let pause_ms = ORDER_RETRIES
         .pause_ms(failures)
         .max(u64::from(asked_seconds) * 1000);
     TimestampMs(now.0.saturating_add(pause_ms))

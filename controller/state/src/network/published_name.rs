@@ -233,7 +233,7 @@ fn check_room(state: &State, command: &PublishName) -> Result<(), Refusal> {
 }
 
 fn take_from_other_project(state: &mut State, project: ProjectId, name: &str) {
-    let foreign = find(state, name).filter(|found| found.project != project);
+    let foreign = find(state, name).filter(|published| published.project != project);
     if let Some(foreign) = foreign.cloned() {
         let cause = "another project has proven that the domain is its own";
         let lost = note("published_name.lost", &foreign).detail(cause);

@@ -47,7 +47,7 @@ pub struct Uplink {
     pub external: BTreeMap<Name, External>,
     #[n(5)]
     pub survey: Survey,
-    /// While port 25 is blocked, these projects are exempt.
+    /// The projects that are exempt from the block of port 25. `None` means that it is not blocked.
     #[n(6)]
     pub mail_projects: Option<BTreeSet<ProjectId>>,
 }
@@ -113,10 +113,10 @@ pub enum Change {
     Grant(#[n(0)] Name, #[n(1)] ProjectId, #[n(2)] NetworkId),
     #[n(9)]
     Revoke(#[n(0)] Name, #[n(1)] ProjectId),
-    /// `None` ends the block of port 25.
+    /// Exempts a project from the block of port 25. `None` ends the block for all.
     #[n(10)]
     AllowMail(#[n(0)] Option<ProjectId>),
-    /// `None` starts it.
+    /// Ends a project's exemption. `None` starts the block of port 25.
     #[n(11)]
     BlockMail(#[n(0)] Option<ProjectId>),
     /// Gives the port ranges of the first address, and their exposed ports, the second one.

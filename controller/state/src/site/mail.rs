@@ -109,7 +109,7 @@ pub enum Topic {
     /// A limit or a suspension of its parent has halted a child's instances.
     #[n(13)]
     ParentLimit,
-    /// The cluster secret has leaked, and the people of the project or the cluster must renew credentials.
+    /// The cluster secret has leaked, and the recipients must renew their credentials.
     #[n(14)]
     SecretLeaked,
 }

@@ -222,9 +222,9 @@ pub(crate) fn may_have_returned(state: &State, host: &Node) -> bool {
 pub(crate) fn inspect(state: &mut State, command: &InspectNode) -> Result<Outcome, Refusal> {
     let node = command.node;
     let host = resource::get::<Node>(state, &node)?;
-    // A host that is fenced again may get displaced disks that the leader has not looked for.
     let copies = command.copies.as_ref();
-    // The same holds for a copy that the operator has asked to keep meanwhile.
+    // The leader has not looked for a copy that the operator has asked to keep meanwhile, nor for
+    // the displaced disks that a host may get when it is fenced again.
     let is_outdated = copies.is_some_and(|copies| copies.as_of < host.revision);
     if !host.awaits_inspection || host.fenced || host.trust.gone || is_outdated {
         return Ok(Outcome::Done);

@@ -32,7 +32,7 @@ pub enum OwnDisk {
     Missing,
 }
 
-/// A host's word on whether it has a disk.
+/// A host's report of whether it has a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Presence {
     #[n(0)]
@@ -213,7 +213,7 @@ pub(crate) fn check_disks(state: &State, instance: &Instance) -> Result<(), Refu
     }
 }
 
-/// Applies a host's word on its disks, unless it comes from an agent that has been replaced.
+/// Applies a host's report of its disks, unless it comes from an agent that has been replaced.
 pub(crate) fn report(
     state: &mut State,
     node: NodeId,
@@ -226,7 +226,7 @@ pub(crate) fn report(
     }
     // Own disks come first, so that a lost volume does not change a metering that then ends.
     disks.sort_by_key(|presence| presence.disk);
-    // A second word on one disk would end and begin its usage at the same index.
+    // A second report of one disk would end and begin its usage at the same index.
     let mut seen = std::collections::BTreeSet::new();
     for presence in disks {
         if !seen.insert(presence.disk) || !presence.changes_state(state, node) {
@@ -247,14 +247,14 @@ pub(crate) fn lose(state: &mut State, disk: Origin) {
     };
     let note = Note::new("disk.missing", disk.kind(), disk, &name);
     state.notes.push(note.in_project(project));
-    let held = pin_last_backup(state, disk);
+    let backup_remark = pin_last_backup(state, disk);
     match disk {
         Origin::Instance(id) => {
             let Some(mut instance) = state.instances.get(&id).cloned() else {
                 return;
             };
             instance.own_disk = Some(OwnDisk::Missing);
-            if instance.keeps_disks() || !replace_disk(state, instance.clone(), held) {
+            if instance.keeps_disks() || !replace_disk(state, instance.clone(), backup_remark) {
                 stop(state, instance);
             }
         }
@@ -288,7 +288,7 @@ pub(crate) fn end_run(state: &mut State, instance: &mut Instance) {
 }
 
 /// Gives an instance with the policy `replace` a new disk, and returns whether that was possible.
-fn replace_disk(state: &mut State, mut instance: Instance, held: Option<String>) -> bool {
+fn replace_disk(state: &mut State, mut instance: Instance, backup_remark: Option<String>) -> bool {
     instance.restored = None;
     if rebuild::start_placement(state, &mut instance).is_err() {
         return false;
@@ -296,7 +296,7 @@ fn replace_disk(state: &mut State, mut instance: Instance, held: Option<String>)
     end_run(state, &mut instance);
     let cause = format!(
         "its disk was missing on its host, so it gets a new one, as its policy demands{}",
-        held.unwrap_or_default()
+        backup_remark.unwrap_or_default()
     );
     problem::record_incident(
         state,
@@ -308,10 +308,11 @@ fn replace_disk(state: &mut State, mut instance: Instance, held: Option<String>)
     true
 }
 
-/// Fails an instance that lacks a disk. It should be stopped now, so that no host starts it.
+/// Fails an instance that lacks a disk. Its desired state becomes `stopped`, so no host starts it.
 fn stop(state: &mut State, mut instance: Instance) {
     end_run(state, &mut instance);
-    // The entry that finds the disk also starts the instance, and can change its metering only once.
+    // The type changes now. The entry that finds the disk again also starts the instance, and can
+    // change its metering only once.
     instance.take_next_type();
     instance.ran_until_loss |= instance.desired == DesiredState::Running;
     instance.desired = DesiredState::Stopped;

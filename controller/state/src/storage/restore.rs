@@ -272,7 +272,8 @@ pub fn current_plan(state: &State, id: OperationId) -> Result<Plan<'_>, Refusal>
 
 /// Returns the backups that a restore that has not begun would use now, or why it cannot begin.
 pub fn planned_backups(state: &State, id: OperationId) -> Result<Vec<&Backup>, Refusal> {
-    match checking(state, id)?.0.disk {
+    let (operation, _) = checking(state, id)?;
+    match operation.disk {
         Origin::Instance(_) => Ok(current_plan(state, id)?.backups().collect()),
         Origin::Volume(_) => Ok(vec![volume::current_plan(state, id)?.backup]),
     }

@@ -37,8 +37,8 @@ pub fn is_stray(state: &State, node: NodeId, disk: Origin) -> bool {
 
 /// Returns the stray copies that a host has.
 pub fn on<'a>(state: &'a State, host: &'a Node) -> impl Iterator<Item = Origin> {
-    let found = host.strays.iter().flat_map(|strays| &strays.disks);
-    found
+    let recorded = host.strays.iter().flat_map(|strays| &strays.disks);
+    recorded
         .copied()
         .filter(|disk| is_stray(state, host.facts.id, *disk))
 }
@@ -113,7 +113,7 @@ pub(crate) fn inspect_after_restore(state: &mut State, node: NodeId) {
     displaced::await_inspection(state, node);
 }
 
-/// Has a stray copy of this size made into a volume, like the disk of a lost host that has returned.
+/// Makes a stray copy of this size into a volume, like the disk of a lost host that has returned.
 pub(crate) fn keep(
     state: &mut State,
     node: NodeId,

@@ -30,7 +30,8 @@ pub(crate) fn halt_outside_hours(state: &mut State, project: ProjectId) {
     hold::stay_asleep_afterwards(state, project);
 }
 
-/// Without a `reason`, the instances that are stopped get that of the project's limit.
+/// Holds the project's running instances asleep if `sleeps` is set and they can, and stops the
+/// others. Without a `reason`, a stopped instance gets the reason of the project's limit.
 fn halt(state: &mut State, project: ProjectId, sleeps: bool, reason: Option<Reason<'_>>) {
     let instances = state.instances_of(project, None);
     let running = instances.filter(|instance| instance.desired == DesiredState::Running);

@@ -227,11 +227,11 @@ fn report_rollback(state: &mut State, disk: Origin, marked_at: Option<TimestampM
         return;
     };
     let since = marked_at.map_or("an unknown time".to_owned(), nube_billing::rfc3339);
-    let held = loss::pin_last_backup(state, disk);
+    let backup_remark = loss::pin_last_backup(state, disk);
     let cause = format!(
         "its host continues with an older copy of its disks, so what was written since {since} \
          may be gone{}",
-        held.unwrap_or_default()
+        backup_remark.unwrap_or_default()
     );
     let note = Note::new("disk.rolled_back", disk.kind(), disk, &name);
     state

@@ -33,13 +33,13 @@ pub struct Identity {
     /// The ids of its vendor, device, subsystem vendor and subsystem.
     #[n(0)]
     pub model: String,
-    /// It is empty if the device has none.
+    /// The serial number is empty if the device has none.
     #[n(1)]
     pub serial: String,
     /// Its position by address among the host's devices of its model.
     #[n(2)]
     pub rank: u32,
-    /// The number of those.
+    /// The number of the host's devices of its model.
     #[n(3)]
     pub alike: u32,
 }
@@ -166,7 +166,8 @@ fn check_unused(state: &State, host: &Node, offer: &Offer) -> Result<(), Refusal
     }
 }
 
-/// Returns the position of the offer at this address. One that has vanished comes before one that is there.
+/// Returns the position of the offer at this address. If a vanished device and a usable one have
+/// the same address, the vanished one is chosen.
 fn position(host: &Node, address: &str) -> Option<usize> {
     let at_address = host
         .devices

@@ -14,9 +14,9 @@ pub struct NodeUse {
     pub disk: Mib,
     /// Pending evictions. Their sizes are in the sums above, but they do not count as `instances`.
     pub evictions: u32,
-    /// The part of `vcpus` that instances hold which give no way to a lesson.
+    /// The part of `vcpus` that belongs to instances which neither sleep nor stop for a lesson.
     pub firm_vcpus: u32,
-    /// The same for `memory`.
+    /// The part of `memory` that belongs to those instances.
     pub firm_memory: Mib,
 }
 

@@ -80,7 +80,7 @@ pub struct Move {
     /// A VM moves with its saved memory, and does not wake.
     #[cbor(n(12), skip_if = "std::ops::Not::not")]
     pub is_asleep: bool,
-    /// It is set if the instance moves for the room on the target, and has the numbers of its devices
+    /// If a waiting instance moves to get room on the target, these are the numbers of its devices
     /// there. Such a move has its reservation while it is still queued.
     #[n(13)]
     pub for_room: Option<Vec<u32>>,

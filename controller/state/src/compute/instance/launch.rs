@@ -133,9 +133,9 @@ fn create(
         if !image.is_for_containers() {
             instance.set_hardware(hardware::at_launch(state, new.node, devices));
             let host = state.nodes.get(&new.node);
-            let waits = host.is_some_and(|host| host.can(Ability::ExtendsStops));
+            let extends_stops = host.is_some_and(|host| host.can(Ability::ExtendsStops));
             instance.stop_timeout_s =
-                (waits && devices.os == Os::Windows).then_some(STOP_TIMEOUT_WINDOWS_S);
+                (extends_stops && devices.os == Os::Windows).then_some(STOP_TIMEOUT_WINDOWS_S);
         }
         instance.network = network;
         instance.address = address;
@@ -197,7 +197,7 @@ fn find_network(state: &State, command: &LaunchInstances) -> Result<NetworkId, R
     }
 }
 
-/// The checks that depend on neither the image nor the type.
+/// Makes the checks that depend on neither the image nor the type.
 fn check_request(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
     project::find(state, command.project)?;
     budget::admit(state, command.project)?;

@@ -307,12 +307,14 @@ pub(crate) fn note(state: &State, command: &ChangeMedia) -> Note {
 }
 
 impl Instance {
-    /// Raises the generation. A start that has waited for room still boots from the drive that it was given.
+    /// Raises the generation. A start that has waited for room still boots from the drive that it
+    /// was given.
     pub(crate) fn raise_generation(&mut self) {
         let generation = self.generation;
         let awaits_start = self.awaits_start();
         let boot = self.media.as_mut().and_then(|media| media.boot.as_mut());
-        if let Some((boot_generation, _)) = boot.filter(|(of, _)| awaits_start && *of == generation)
+        if let Some((boot_generation, _)) =
+            boot.filter(|(boot_generation, _)| awaits_start && *boot_generation == generation)
         {
             *boot_generation += 1;
         }

@@ -103,12 +103,12 @@ fn caught_up(state: &mut State, mut instance: Instance, observed: &Observed) -> 
     let is_restored = state
         .cluster
         .is_some_and(|cluster| cluster.restored_at.is_some());
-    let since = if is_restored {
+    let first_version = if is_restored {
         version::V2
     } else {
         version::V4
     };
-    if observed.epoch <= instance.epoch || version::current(state) < since {
+    if observed.epoch <= instance.epoch || version::current(state) < first_version {
         return instance;
     }
     instance.epoch = observed.epoch;
@@ -136,7 +136,7 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     if has_run_from_own_disk && version::current(state) >= version::V4 {
         instance.own_disk.get_or_insert(OwnDisk::Made);
     }
-    let has_run_since = has_run && observed.applied_generation > instance.generation;
+    let has_run_later_generation = has_run && observed.applied_generation > instance.generation;
     let awaits_disk = instance.state == InstanceState::Failed && loss::lacks_disk(state, instance);
     match instance.desired {
         DesiredState::Deleted => observe_deleting(instance, observed),
@@ -144,8 +144,9 @@ fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
         DesiredState::Stopped if current => observe_stopping(instance, observed, owed),
         // It is still shutting down, or the host has not received the stop yet.
         DesiredState::Stopped => {}
-        // Its host was sent a stop. Only a restored cluster can find that it has gone on since.
-        DesiredState::Running if instance.awaits_start() && !has_run_since => {}
+        // The host gets a start that waits for room as a stop. Only in a restored cluster can the
+        // guest have run since.
+        DesiredState::Running if instance.awaits_start() && !has_run_later_generation => {}
         DesiredState::Running => observe_running(state, instance, observed, current),
     }
 }

@@ -154,9 +154,7 @@ pub(crate) fn renew_placement(
     if trust::is_stranded(state, &instance) && trust::is_owed(state, &instance) {
         instance::lifecycle::conclude_stop(&mut instance);
     }
-
     instance::store(state, instance);
-
     Ok(())
 }
 

@@ -193,12 +193,12 @@ fn fitting_type(state: &State, instance: &Instance, name: &str) -> Result<Instan
 /// A VM gets its devices at its start, so only a stopped one can change them.
 fn check_devices(state: &State, instance: &Instance, next: &InstanceType) -> Result<(), Refusal> {
     let old = instance.reserved();
-    let kind = |size: &InstanceType| {
+    let name_and_count = |size: &InstanceType| {
         size.devices
             .as_ref()
             .map(|devices| (devices.name.clone(), devices.count))
     };
-    if kind(&old) == kind(next) {
+    if name_and_count(&old) == name_and_count(next) {
         return Ok(());
     }
     if instance.state != InstanceState::Stopped || instance.desired != DesiredState::Stopped {
@@ -237,7 +237,7 @@ pub(crate) fn check_room(
     // What it takes on its host also depends on whether it releases its room.
     let mut stored = after.clone();
     room::follow(state, Some(before), &mut stored);
-    let more = NodeUse::of_instance(&stored).with(NodeUse::of_instance(before), false);
+    let added = NodeUse::of_instance(&stored).with(NodeUse::of_instance(before), false);
     if (increase.vcpus, increase.memory.0, increase.disk.0) != (0, 0, 0) {
         crate::billing::budget::admit(state, after.project)?;
         // The first row, the instance count, does not change. A quota that was lowered below its
@@ -245,12 +245,12 @@ pub(crate) fn check_room(
         let rows = project::quota_rows(state, after.project, &increase, 1);
         let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
         project::check(&increases.collect::<Vec<_>>())?;
-    } else if (more.vcpus, more.memory.0, more.disk.0) == (0, 0, 0) {
+    } else if (added.vcpus, added.memory.0, added.disk.0) == (0, 0, 0) {
         return Ok(());
     }
     let used = state.node_use(after.node);
     let misfit = match state.nodes.get(&after.node) {
-        Some(node) => node.misfit(&used, more.vcpus, more.memory, more.disk),
+        Some(node) => node.misfit(&used, added.vcpus, added.memory, added.disk),
         None => Some("it is gone".to_owned()),
     };
     match misfit {

@@ -91,7 +91,7 @@ impl Sleep {
         self.pending = Some(now.0.max(last.saturating_add(1)));
     }
 
-    /// Returns whether the instance sleeps, or will once its host has done what it has to.
+    /// Returns whether the instance sleeps, or will after its pending request or its brief wake.
     pub(crate) fn is_asleep_or_about_to(&self) -> bool {
         match self.pending {
             Some(_) => self.request != Request::Wake,
@@ -362,8 +362,8 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
     Ok(Outcome::Done)
 }
 
-/// A VM that has moved with its saved memory sleeps on. Its new host knows nothing of the traffic for
-/// which it has waited.
+/// A VM that has moved with its saved memory stays asleep. If traffic was waiting for it, it gets a
+/// request to wake, because its new host has not seen that traffic.
 fn arrive_asleep(state: &State, instance: &mut Instance) {
     let sleep = instance.sleep.get_or_insert_default();
     if sleep.pending.is_none() && sleep.wants_room_for_use() {

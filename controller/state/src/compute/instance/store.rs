@@ -85,8 +85,8 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     }
 }
 
-/// A guest that runs already takes its room without a check: QEMU's overhead when its class gets
-/// hours, or all of it when a restored cluster finds it.
+/// Returns whether a guest that already runs takes room without a check. It takes QEMU's overhead
+/// when its class gets hours, and all of its room when a restored cluster finds it.
 fn takes_room_unchecked(before: &Instance, after: &Instance) -> bool {
     let runs_without_grant = !before.holds_room() && after.is_up() && !after.is_asleep();
     after.room.is_some() && (before.room.is_none() || runs_without_grant)

@@ -14,7 +14,7 @@ pub(super) fn follow_definition(state: &mut State, id: LabId) -> Result<(), Refu
     let members = super::members(state, id).into_iter();
     let misplaced =
         members.filter(|(name, member)| definition.server(name).is_none() != member.is_aside());
-    turn(
+    toggle_aside(
         state,
         id,
         Vec::from_iter(misplaced.map(|(_, member)| member.clone())),
@@ -34,11 +34,11 @@ pub(super) fn undo(state: &mut State, id: LabId, since: TimestampMs) {
             .member()
             .is_some_and(|place| place.since >= since && Some(place.since) != created_at)
     });
-    turn(state, id, Vec::from_iter(changed.cloned()));
+    toggle_aside(state, id, Vec::from_iter(changed.cloned()));
 }
 
 /// Sets each of these members aside, or brings it back. It then runs if the rest of its lab does.
-fn turn(state: &mut State, id: LabId, members: Vec<Instance>) {
+fn toggle_aside(state: &mut State, id: LabId, members: Vec<Instance>) {
     let is_running = |(_, member): &(&str, &Instance)| {
         !member.is_aside() && member.desired == DesiredState::Running
     };

@@ -352,8 +352,8 @@ fn connect(
     let mut interfaces = Vec::new();
     for (position, link) in server.links.iter().enumerate() {
         let segment = ensure_segment(state, lab, &link.segment)?;
-        // The neighbours of a server that is reset alone still have its MACs in their caches. One that was
-        // fixed may be another server's by now.
+        // A generated MAC is kept, because the neighbours of a server that is reset alone still
+        // have it in their caches. A fixed MAC may belong to another server by now.
         let earlier_mac = instance
             .interfaces()
             .get(position)
@@ -394,7 +394,7 @@ fn ensure_segment(state: &mut State, lab: &Lab, name: &Name) -> Result<SegmentId
     if let Some(segment) = existing.filter(|segment| segment.lab == Some(lab.id)) {
         return Ok(segment.id);
     }
-    // The lab's digits are random, and the counter differs for each segment.
+    // The id is unique because the lab's id is random, and each new segment raises the counter.
     let id = SegmentId(lab.id.0.wrapping_add(state.network_number_max.into()));
     segment::create(state, lab.project, id, name, lab.network, Some(lab.id))?;
     Ok(id)

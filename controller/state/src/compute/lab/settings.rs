@@ -91,7 +91,8 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
     Ok(Outcome::Done)
 }
 
-/// Takes the permission away, and stops the containers that lose it. A process keeps its capabilities.
+/// Takes the permission away. The containers that lose it are stopped, because a running process
+/// would keep its capabilities.
 pub(crate) fn revoke(state: &mut State, project: ProjectId) {
     if !current(state).is_some_and(|settings| settings.network_admins.contains(&project)) {
         return;

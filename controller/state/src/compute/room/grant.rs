@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
-    /// It is for one instance, or for all waiting servers of a lab.
+    /// The grants are for one instance, or for all waiting servers of a lab.
     #[n(0)]
     Grant(#[n(0)] Vec<Grant>),
     /// These instances give their room up, each as [`sacrifice`] says.
@@ -32,7 +32,7 @@ pub struct Grant {
     pub instance: InstanceId,
     #[n(1)]
     pub host: NodeId,
-    /// The id of the move, if that is not the instance's host.
+    /// The id of the move that is needed if `host` is not the instance's host.
     #[n(2)]
     pub operation: OperationId,
 }
@@ -40,7 +40,7 @@ pub struct Grant {
 /// What an instance loses if it must give its room up. The smallest loss comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sacrifice {
-    /// It has failed, or is a sleeping container. Any waiting instance has it stopped.
+    /// It has failed, or is a sleeping container. It is stopped for any instance that waits.
     Unused,
     /// It is a VM that a lesson puts to sleep. It wakes when there is room again.
     Time,
@@ -66,7 +66,8 @@ pub(crate) fn change(state: &mut State, change: Change) -> Result<Outcome, Refus
     })
 }
 
-/// Returns whether the instance waits, and no move is in the way. A move's own stop needs room too.
+/// Returns whether the instance waits, and no move is in the way. A sleeping VM that its move stops
+/// is ready, because it needs room to shut down.
 fn is_ready(state: &State, instance: &Instance) -> bool {
     instance.wait().is_some()
         && !instance.is_vacating()
@@ -99,6 +100,7 @@ pub fn is_for_use(instance: &Instance) -> bool {
     instance.awaits_start() || (instance.is_up() && !is_for_work)
 }
 
+/// Refuses grants that leave out a waiting server of a lab.
 fn check_whole(state: &State, grants: &[Grant]) -> Result<(), Refusal> {
     let is_granted = |member: &&Instance| grants.iter().any(|grant| grant.instance == member.id);
     for grant in grants {
@@ -255,7 +257,8 @@ pub fn is_leaving(state: &State, instance: &Instance) -> bool {
         || (instance.desired != DesiredState::Running && instance.state != InstanceState::Failed)
 }
 
-/// An instance that has changed since the leader chose it is left alone.
+/// Takes the instance's room, and tells its project. An instance that has changed since the leader
+/// chose it is left alone.
 pub(super) fn vacate(state: &mut State, instance: Instance) {
     let project = instance.project;
     let name = format!("room of {}", instance.name);

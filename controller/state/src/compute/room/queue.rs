@@ -21,7 +21,7 @@ pub struct Wait {
     pub round: u64,
     #[n(1)]
     pub since: TimestampMs,
-    /// The hosts to which it could not be moved, each with the time of that.
+    /// The hosts to which it could not be moved, each with the time of the failure.
     #[n(2)]
     pub failed_targets: Vec<(NodeId, TimestampMs)>,
 }

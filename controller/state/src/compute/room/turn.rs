@@ -14,18 +14,18 @@ use crate::{Instance, InstanceState, Reason, State};
 
 /// Returns after how many idle seconds a VM with devices is warned: its type's time or its owner's.
 pub fn idle_seconds(instance: &Instance) -> Option<u32> {
-    let of_owner = instance
+    let owner_idle_s = instance
         .sleep_policy()
         .and_then(|policy| policy.after_seconds);
     instance
         .device_need()?
         .idle_s
         .into_iter()
-        .chain(of_owner)
+        .chain(owner_idle_s)
         .min()
 }
 
-/// A short time gets a short warning.
+/// Returns the length of the warning, which is at most half of the turn or the idle time.
 fn warning_ms(seconds: u32) -> u64 {
     DEVICE_WARNING_MS.min(u64::from(seconds) * 1000 / 2)
 }

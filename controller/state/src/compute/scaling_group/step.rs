@@ -21,7 +21,7 @@ use crate::{InstanceType, Kind, label, resource};
 
 /// The pause after a launch that fell short. After a failed member it doubles with each failure.
 pub const RETRY_MS: u64 = 10_000;
-const LAUNCHES: Backoff = Backoff::Doubling {
+const LAUNCH_RETRIES: Backoff = Backoff::Doubling {
     first_ms: RETRY_MS,
     max_ms: RETRY_MS << super::FAILURES_MAX,
 };
@@ -268,7 +268,7 @@ fn record_failures(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
 
 /// Blocks launches for [`RETRY_MS`], doubled this many times.
 fn pause(state: &State, group: &mut ScalingGroup, doublings: u32) {
-    let pause_ms = LAUNCHES.pause_ms(doublings);
+    let pause_ms = LAUNCH_RETRIES.pause_ms(doublings);
     group.retry_at = group
         .retry_at
         .max(TimestampMs(state.time.0.saturating_add(pause_ms)));

@@ -141,7 +141,7 @@ pub(crate) fn reseat(
     if let Some(seat) = &mut child.seat {
         seat.team = team;
     }
-    let returns = child.removed.is_some();
+    let was_removed = child.removed.is_some();
     if let Some(removed) = child.removed.take()
         && removed.earlier_end != child.limits.ends_at
     {
@@ -149,7 +149,7 @@ pub(crate) fn reseat(
         child.phase = Phase::Active;
     }
     super::store(state, child);
-    if returns {
+    if was_removed {
         crate::identity::class::exam::join(state, project);
     }
     Ok(Outcome::Project(project))
@@ -169,8 +169,8 @@ fn end_access(state: &mut State, project: ProjectId, email: &str) -> Result<(), 
     Ok(())
 }
 
-/// Gives a member who changes teams the role in the new one, so that the account stays. An identity
-/// provider keeps its people's logins itself, and may let them choose their address.
+/// Gives a member who changes teams the role in the new one, so that the account stays. People of
+/// an identity provider are left out: it keeps their logins, and may let them choose their address.
 fn follow_to_new_team(state: &mut State, member: PrincipalId, left: ProjectId, email: &str) {
     let has_provider = state
         .people

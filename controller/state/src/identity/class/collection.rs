@@ -37,7 +37,7 @@ pub struct Collection {
     pub name: Name,
     #[n(2)]
     pub folder: String,
-    /// A time in the past means at once.
+    /// A deadline in the past begins the collection at once.
     #[n(3)]
     pub deadline: TimestampMs,
     /// The state machine sets this, and ignores it in a command.
@@ -72,12 +72,13 @@ impl Collection {
         state: &'a State,
         project: ProjectId,
     ) -> Vec<(&'a str, &'a Submission)> {
-        let all = state
+        let submissions = state
             .coursework
             .get(&project)
             .into_iter()
             .flat_map(|coursework| &coursework.submissions);
-        all.filter(|((id, _), _)| *id == self.id)
+        submissions
+            .filter(|((id, _), _)| *id == self.id)
             .map(|((_, server), submission)| (server.as_str(), submission))
             .collect()
     }

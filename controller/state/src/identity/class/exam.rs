@@ -14,7 +14,7 @@ use crate::{Kind, Refusal, State};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Exam {
-    /// A time in the past means at once.
+    /// A time in the past begins the exam at once.
     #[n(0)]
     pub begins_at: TimestampMs,
     #[n(1)]
@@ -62,16 +62,17 @@ pub(super) fn set(
         let rule = format!("an exam ends after its beginning, and within {EXAM_HOURS_MAX} hours");
         return Err(Refusal::invalid("ends_at_ms", rule));
     }
+    // A new exam for the whole class moves the earlier one if their times overlap.
     let moved = class
         .exam
         .filter(|earlier| chosen.is_empty() && exam.is_some_and(|exam| exam.overlaps(*earlier)));
-    let mut changes = Vec::new();
     let ended = class
         .exam
         .filter(|earlier| chosen.is_empty() && exam.is_none() && earlier.ends_at > state.time);
     // The end of the class's exam leaves a student's exam on another day alone.
     let is_separate =
         |own: Exam| ended.is_some_and(|ended| !own.is_running && !own.overlaps(ended));
+    let mut changes = Vec::new();
     for project in class.choose(state, chosen)? {
         if get(state, project).is_some_and(is_separate) {
             continue;
@@ -122,8 +123,8 @@ fn for_student(
 
 /// Gives a student who joins or returns the exam of the whole class.
 pub(crate) fn join(state: &mut State, project: ProjectId) {
-    let of_class = super::of_child(state, project).and_then(|class| class.exam);
-    let exam = of_class
+    let class_exam = super::of_child(state, project).and_then(|class| class.exam);
+    let exam = class_exam
         .filter(|exam| exam.ends_at > state.time)
         .map(|exam| exam.as_of(state.time));
     if exam != get(state, project) {

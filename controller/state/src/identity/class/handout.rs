@@ -70,7 +70,7 @@ pub struct RecordHandout {
 }
 
 impl Handout {
-    /// Returns its place in the servers, with a last slash.
+    /// Returns its path in the servers, with a trailing slash.
     pub fn path(&self) -> String {
         format!("{}/{}/", self.folder.trim_end_matches('/'), self.name)
     }
@@ -129,7 +129,7 @@ fn next_for<'a>(state: &'a State, server: &Instance) -> Option<&'a Handout> {
     let has_arrived = |handout: &&Handout| {
         delivery(state, server, handout).is_some_and(|last| last.failures == 0)
     };
-    // A retry of an earlier handout would overwrite a later one, so that waits.
+    // A later handout waits for an earlier one at its path, whose retry would overwrite it.
     let is_first_at_its_place = |handout: &&Handout| {
         let mut earlier = of_student(state, project).take_while(|other| other.id != handout.id);
         earlier.all(|other| has_arrived(&other) || !handout.overlaps(&other.path()))

@@ -66,7 +66,8 @@ pub fn previous_disk(state: &State, project: ProjectId) -> Option<ReplacedDisk> 
     replaced_disks(state, project).last().map(|(disk, _)| disk)
 }
 
-/// Refuses to keep one more disk than a student may have for each server. The last place is for an undo.
+/// Refuses to keep more replaced disks than a student may have for each server. The last place is
+/// reserved for an undo.
 fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> Result<(), Refusal> {
     let coursework = state.coursework.get(&project);
     let servers = super::servers(state, project).len().max(1);
@@ -150,7 +151,7 @@ pub(crate) fn start(
             );
             return replace(state, project, server.id, &replacement);
         }
-        // What would refuse the replacement later refuses the request now.
+        // A trial on a copy of the state refuses now what would be refused after the backup.
         replace(&mut state.clone(), project, server.id, &replacement)?;
         super::start_backup(state, &server, Purpose::Reset(server.id, replacement))?;
         Ok(Outcome::Instances(vec![server.id]))

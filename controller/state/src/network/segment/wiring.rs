@@ -14,7 +14,8 @@ use crate::compute::lab::Member;
 use crate::network::network;
 use crate::{Instance, InstanceState, Kind, Outcome, Refusal, State, resource};
 
-/// The first byte of a generated MAC. People who fix one in a lab count from 02:00:00:00:00:01.
+/// The first byte of a generated MAC. It is not 02, because the fixed MACs of labs usually begin at
+/// 02:00:00:00:00:01.
 pub(crate) const GENERATED_MAC_PREFIX: u8 = 0xae;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -147,6 +148,7 @@ pub(crate) fn set(state: &mut State, id: InstanceId, wiring: Wiring) -> Result<(
             "needs a host with an agent of 0.5.0 for its segments; ask the operator".to_owned(),
         );
     }
+    // `check_room` asks whether one more fits, so each count leaves one interface out.
     let count = wiring.interfaces.len().saturating_sub(1);
     resource::check_room(
         "further interfaces of an instance",

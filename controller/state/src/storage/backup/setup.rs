@@ -109,14 +109,15 @@ impl Setup {
             // The new launch chooses these.
             wiring: _, project: _, name: _, vcpus: _, memory: _, disk: _, ssh_keys: _,
             authorized_keys: _, user_data_sealed: _, labels: _, on_host_failure: _, failover: _,
-            start_priority: _, own_disk: _, ran_until_loss: _, stop_timeout_s: _, needs: _,
-            protected: _, expires_at: _, scaling_group: _, media: _,
+            start_priority: _, stop_timeout_s: _, needs: _, protected: _, expires_at: _,
+            scaling_group: _, media: _,
             // These are the identity, the place and the progress of this one instance.
             id: _, desired: _, state: _, stage: _, reason: _, node: _, epoch: _, mac: _,
             ssh_host_public_key: _, created_at: _, state_changed_at: _, generation: _,
             applied_generation: _, reboot_count: _, force: _, runs: _, host_owes_cleanup: _,
             revision: _, next_type: _, key_changes: _, disk_generation: _, mtu: _, public_ipv6: _,
-            started_at: _, restored: _, queued_since: _, room: _, resumes_memory: _,
+            started_at: _, restored: _, queued_since: _, room: _, resumes_memory: _, own_disk: _,
+            ran_until_loss: _,
         } = instance;
         Self {
             instance_type: instance_type.clone(),

@@ -132,11 +132,8 @@ fn check_current(state: &State, plan: &Plan<'_>, command: &BeginRestore) -> Resu
 }
 
 pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome, Refusal> {
-    if super::checking(state, command.operation)?
-        .0
-        .instance()
-        .is_none()
-    {
+    let (restore, _) = super::checking(state, command.operation)?;
+    if restore.instance().is_none() {
         return super::volume::begin(state, command);
     }
     // The plan refers to this view, which does not see the changes below.

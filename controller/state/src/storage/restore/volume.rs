@@ -196,7 +196,9 @@ pub(super) fn result(state: &State, id: VolumeId, job: &RestoreJob) -> Option<Re
         return Some(Err("the volume was deleted".to_owned()));
     };
     job.to?;
-    if !volume.awaits_refill() || volume.attachment.is_none() && volume.abandoned.is_empty() {
+    // A volume that was detached meanwhile is filled at its next attachment.
+    let is_filled_later = volume.attachment.is_none() && volume.abandoned.is_empty();
+    if !volume.awaits_refill() || is_filled_later {
         return Some(Ok(()));
     }
     (!volume.abandoned.is_empty()).then(|| Err(volume.abandoned.clone()))

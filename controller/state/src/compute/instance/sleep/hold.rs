@@ -89,11 +89,13 @@ fn due_step(state: &State, instance: &Instance) -> Option<Step> {
     if super::is_limited(state, instance) {
         return enforcing_step(state, instance, sleep);
     }
-    match collection::is_being_collected(state, instance)
-        .then(|| enforcing_step(state, instance, sleep))
-    {
-        None | Some(Some(Step::Stop)) => Some(Step::Release),
-        Some(step) => step,
+    if !collection::is_being_collected(state, instance) {
+        return Some(Step::Release);
+    }
+    // A collection alone never stops an instance.
+    match enforcing_step(state, instance, sleep) {
+        Some(Step::Stop) => Some(Step::Release),
+        step => step,
     }
 }
 

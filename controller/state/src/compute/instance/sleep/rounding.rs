@@ -25,19 +25,19 @@ pub(super) fn billed_time(
     let second_earlier = TimestampMs(at.0.saturating_sub(SECOND_MS));
     let carried_ms = sleep.unbilled_ms.unwrap_or_default();
     if !sleep.last.is_asleep {
-        let owes_a_second = carried_ms >= SECOND_MS.cast_signed();
-        return if owes_a_second { second_earlier } else { at };
+        let is_underbilled = carried_ms >= SECOND_MS.cast_signed();
+        return if is_underbilled { second_earlier } else { at };
     }
-    let follows_a_sleep = usage::newest(state, id.into())
+    let run_after_sleep = usage::newest(state, id.into())
         .filter(|run| run.is_open() && run.earlier_seconds.is_some())
         .filter(|_| version::current(state) >= version::V4);
-    let Some(run) = follows_a_sleep else {
+    let Some(run) = run_after_sleep else {
         return at;
     };
     let awake_ms = at.0.saturating_sub(previous_at_ms).cast_signed();
     let unbilled_until = |end| carried_ms + awake_ms - (run.seconds(end) * SECOND_MS).cast_signed();
-    let is_owed_a_second = unbilled_until(at) <= -SECOND_MS.cast_signed();
-    let end = match is_owed_a_second {
+    let is_overbilled = unbilled_until(at) <= -SECOND_MS.cast_signed();
+    let end = match is_overbilled {
         true => second_earlier.max(run.start),
         false => at,
     };

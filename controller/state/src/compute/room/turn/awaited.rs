@@ -21,6 +21,7 @@ struct Pool<'a> {
     /// The number of devices that are free or about to be.
     free: usize,
     used: NodeUse,
+    /// A holder is giving its devices up, or will have to.
     has_leavers: bool,
     /// When a VM with devices has last stopped there.
     freed_at: TimestampMs,
@@ -38,7 +39,7 @@ fn end_of_turn(holder: &Instance) -> Option<TimestampMs> {
 }
 
 impl<'a> Pool<'a> {
-    fn of(state: &'a State, host: &'a Node, name: &'a str) -> Self {
+    fn new(state: &'a State, host: &'a Node, name: &'a str) -> Self {
         let mut pool = Self {
             host,
             name,
@@ -112,7 +113,8 @@ impl<'a> Pool<'a> {
     }
 }
 
-/// Serves the queue in its order, each instance where the turns end first.
+/// Returns the holders that others wait for. It plays through the queue in its order, and gives
+/// each instance the host on which the turns end first.
 pub(super) fn holders(state: &State) -> BTreeSet<InstanceId> {
     let unserved = queue::in_order(state).filter_map(|waiting| {
         let name = waiting.device_need()?.name.as_str();
@@ -126,7 +128,7 @@ pub(super) fn holders(state: &State) -> BTreeSet<InstanceId> {
         let hosts = state
             .hosts()
             .filter(|host| host.reachable && device::named(host, name).next().is_some());
-        pools.extend(hosts.map(|host| Pool::of(state, host, name)));
+        pools.extend(hosts.map(|host| Pool::new(state, host, name)));
     }
 
     let mut awaited = BTreeSet::new();
