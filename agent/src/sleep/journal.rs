@@ -81,13 +81,17 @@ pub struct Journal {
 
 impl Journal {
     /// Takes the leader's settings, and drops the entries that they confirm.
-    pub fn apply_settings(&mut self, mut orders: SleepSettings) {
+    pub fn apply_settings(&mut self, mut orders: SleepSettings, now_ms: u64) {
         orders.key = orders.key.or(self.orders.key);
         // A restored cluster does not take back a grant.
         orders.granted = orders.granted.max(self.orders.granted);
         self.earlier
             .retain(|entry| entry.sequence > orders.acknowledged);
         self.orders = orders;
+        // An older data directory lacks the latest release, and a grant has undone the one that it has.
+        if self.orders.without_room && self.last.is_asleep && !self.lacks_room() {
+            self.add_release(now_ms);
+        }
     }
 
     /// Returns the owner's open request, if there is one: `true` to sleep, `false` to wake.
@@ -150,13 +154,17 @@ impl Journal {
         let is_due =
             self.orders.releases && self.orders.runs && self.last.is_asleep && !self.lacks_room();
         if is_due {
-            self.add(now_ms, |entry| {
-                entry.released = entry.sequence;
-                entry.wants_room = false;
-                entry.wants_room_for_work = false;
-            });
+            self.add_release(now_ms);
         }
         is_due
+    }
+
+    fn add_release(&mut self, now_ms: u64) {
+        self.add(now_ms, |entry| {
+            entry.released = entry.sequence;
+            entry.wants_room = false;
+            entry.wants_room_for_work = false;
+        });
     }
 
     /// Asks for room to wake the VM, unless it has asked before. Returns whether it added an entry.
@@ -237,4 +245,39 @@ pub fn report(journals: impl Iterator<Item = SleepJournal>, now_ms: u64) -> Opti
         sent_at_ms: now_ms,
         journals,
     })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn an_older_journal_wakes_no_vm_whose_room_is_gone() {
+        let mut settings = SleepSettings {
+            runs: true,
+            releases: true,
+            ..SleepSettings::default()
+        };
+        let mut older = Journal::default();
+        older.apply_settings(settings.clone(), 1);
+        older.add(2, |entry| entry.is_asleep = true);
+        assert!(older.release_room(3));
+
+        // The VM has woken since, and its journal went on in another directory.
+        settings.granted = older.last.released;
+        settings.acknowledged = 50;
+        let mut with_room = older.clone();
+        with_room.apply_settings(settings.clone(), 10);
+        assert!(!with_room.lacks_room());
+
+        settings.without_room = true;
+        older.apply_settings(settings.clone(), 10);
+        assert!(older.lacks_room());
+        assert!(older.last.released > settings.acknowledged);
+
+        settings.without_room = false;
+        settings.granted = older.last.released;
+        older.apply_settings(settings, 11);
+        assert!(!older.lacks_room());
+    }
 }

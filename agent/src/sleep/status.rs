@@ -102,7 +102,7 @@ impl Status {
             self.last_use = LastUse::now(Cause::Owner("a change of its settings"));
         }
         self.is_dirty |= orders != self.journal.orders;
-        self.journal.apply_settings(orders);
+        self.journal.apply_settings(orders, now_ms());
     }
 
     /// Continues the journal of an earlier agent, or of the host that the VM has come from. Settings

@@ -56,7 +56,8 @@ impl Sleepers {
     pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, SleepSettings)>) {
         for (id, orders) in orders_by_instance {
             if orders.key.is_some() || self.journals.contains_key(&id) {
-                self.journals.entry(id).or_default().apply_settings(orders);
+                let journal = self.journals.entry(id).or_default();
+                journal.apply_settings(orders, self.now_ms);
             }
         }
     }
