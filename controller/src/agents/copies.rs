@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
-use nube_proto::agent::v1::Inventory;
+use nube_proto::agent::v1::{HeldInstance, Inventory};
 use nube_state::cluster::version;
 use nube_state::command::InspectNode;
 use nube_state::storage::backup::Origin;
@@ -47,16 +47,7 @@ pub async fn ask(context: &Context, hosts: impl IntoIterator<Item = NodeId>) -> 
 
 /// Returns the copies in a host's inventory.
 pub fn held(inventory: &Inventory) -> impl Iterator<Item = HeldCopy> {
-    let instances = inventory.instances.iter().filter(|held| !held.lacks_disk);
-    let own_disks = instances.filter_map(|held| {
-        Some(HeldCopy {
-            disk: Origin::Instance(held.instance_id.parse().ok()?),
-            epoch: PlacementEpoch(held.placement_epoch),
-            size: Mib(held.disk_mib),
-            lineage: held.lineage.as_ref().map(Lineage::from),
-            root_volume: held.root_volume_id.parse().ok(),
-        })
-    });
+    let own_disks = inventory.instances.iter().filter_map(own_disk);
     let volumes = inventory.volumes.iter().filter_map(|held| {
         Some(HeldCopy {
             disk: Origin::Volume(held.volume_id.parse().ok()?),
@@ -67,6 +58,24 @@ pub fn held(inventory: &Inventory) -> impl Iterator<Item = HeldCopy> {
         })
     });
     own_disks.chain(volumes)
+}
+
+fn own_disk(held: &HeldInstance) -> Option<HeldCopy> {
+    let copy = HeldCopy {
+        disk: Origin::Instance(held.instance_id.parse().ok()?),
+        epoch: PlacementEpoch(held.placement_epoch),
+        size: Mib(held.disk_mib),
+        lineage: held.lineage.as_ref().map(Lineage::from),
+        root_volume: held.root_volume_id.parse().ok(),
+    };
+    (!held.lacks_disk).then_some(copy)
+}
+
+/// Returns a displaced instance whose host was lost between a move's switch and its finish. The
+/// switch has given it its last placement, and so proves that the copy is complete.
+fn arrived(inventory: &Inventory, record: &Displaced) -> Option<HeldCopy> {
+    let mut incoming = inventory.incoming.iter().filter_map(own_disk);
+    incoming.find(|copy| copy.disk == record.disk && copy.epoch == record.last_epoch)
 }
 
 pub fn find(inventory: &Inventory, disk: Origin) -> Option<HeldCopy> {
@@ -166,7 +175,8 @@ pub fn inspection(
             && relation(state, inventories, node, copy).is_some_and(Relation::is_superseded)
     };
     for record in displaced::expected_on(state, node) {
-        let Some(copy) = on_host.get(&record.disk) else {
+        let arrival = inventory.and_then(|inventory| arrived(inventory, record));
+        let Some(copy) = on_host.get(&record.disk).or(arrival.as_ref()) else {
             let is_elsewhere = home(state, record.disk) != Some(node);
             let inventory = inventory.filter(|_| is_elsewhere);
             let empty = inventory.and_then(|inventory| without_disk(inventory, record));

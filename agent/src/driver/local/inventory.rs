@@ -68,11 +68,7 @@ impl LocalDriver {
             let mut inventory = Inventory::default();
             let (instances, _foreign) = record::list(&host.config.instances_dir)?;
             for id in instances {
-                if let Some(record) = host
-                    .directory(id)
-                    .read()?
-                    .filter(|record| !record.is_incoming)
-                {
+                if let Some(record) = host.directory(id).read()? {
                     // A sleeping VM has no process, only its saved memory, and counts as running.
                     let is_running = !host.cgroups.processes(&id.hex())?.is_empty()
                         || memory_file(&host.directory(id)).exists();
@@ -81,7 +77,11 @@ impl LocalDriver {
                     let metadata = disk.map(|disk| disk.metadata()).transpose()?;
                     let size_bytes = metadata.map_or(0, |metadata| metadata.len());
                     let needs_disk = record.spec.root_volume.is_none() && !is_running;
-                    inventory.instances.push(HeldInstance {
+                    let list = match record.is_incoming {
+                        true => &mut inventory.incoming,
+                        false => &mut inventory.instances,
+                    };
+                    list.push(HeldInstance {
                         lineage: lineage.map(Into::into),
                         lacks_disk: needs_disk && size_bytes == 0,
                         ..describe_instance(record.spec, is_running, in_full == Some(id))

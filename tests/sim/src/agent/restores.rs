@@ -8,7 +8,7 @@ use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory};
 use nube_types::{InstanceId, VolumeId};
 
 use super::contents::DiskFile;
-use super::host::Host;
+use super::host::{Guest, Host};
 use crate::world::World;
 
 /// Simulated files have no size, so an inventory gives them all this one.
@@ -16,13 +16,14 @@ const VOLUME_MIB: u64 = 256;
 
 impl Host {
     pub fn inventory(&self) -> Inventory {
-        let own = self.guests.values().filter(|guest| !guest.is_incoming);
         let lineage = |file: &DiskFile| file.complete_lineage().cloned().map(Into::into);
-        let instances = own.map(|guest| HeldInstance {
+        let describe = |guest: &Guest| HeldInstance {
             lineage: guest.disk.as_ref().and_then(lineage),
             lacks_disk: guest.disk.is_none() && guest.spec.root_volume.is_none(),
             ..describe_instance(guest.spec.clone(), guest.run.is_some(), false)
-        });
+        };
+        let (incoming, own): (Vec<_>, Vec<_>) =
+            self.guests.values().partition(|guest| guest.is_incoming);
         let volumes = self.disks.files.iter().map(|(id, file)| HeldVolume {
             volume_id: id.to_string(),
             size_mib: VOLUME_MIB,
@@ -30,7 +31,8 @@ impl Host {
             file_system: false,
         });
         Inventory {
-            instances: instances.collect(),
+            instances: own.into_iter().map(describe).collect(),
+            incoming: incoming.into_iter().map(describe).collect(),
             volumes: volumes.collect(),
             ..Inventory::default()
         }
