@@ -9,7 +9,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{HeldFrames, RESTART, SleepTask, is_vm};
-use crate::driver::local::Slot;
+use crate::driver::local::{Slot, lineages};
 use crate::host::{self, tap};
 use crate::runtime::qemu::save::{self, Saved};
 use crate::sandbox::record::Record;
@@ -170,6 +170,11 @@ impl SleepTask<'_> {
         let key = key.context("its host has restarted, and needs a key from the controllers")?;
         if slot.running().is_some() {
             driver.end_processes(&mut slot, self.id).await?;
+        }
+        // A VM that releases its room can move asleep, and a restored cluster may not know of that.
+        if self.status.borrow().journal.orders.releases {
+            let volumes = disks.iter().map(|disk| &disk.spec);
+            lineages::extend(driver.local_files(Some(&record.spec), volumes)).await?;
         }
         driver.reserve(&record.spec)?;
         let lock = Arc::new(slot);

@@ -110,6 +110,7 @@ impl World {
             return sleepers.settle(id);
         };
         sleepers.journal_awake(id, cause == Cause::Work);
+        self.extend_lineages(agent, &self.agents[agent].host.disks_of(id));
         self.check_guest("C16", agent, id);
         self.check_writers(agent, id);
         if cause == Cause::Shutdown {
