@@ -16,6 +16,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A ping waits behind the data that is under way.
 const TRANSFER_PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// With the default of 16 KiB, handling the frames costs as much CPU time as TLS.
+const TRANSFER_FRAME_BYTES: u32 = 256 * 1024;
 /// Enough for several fetches and tunnels on one connection.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
@@ -67,7 +69,9 @@ impl Tls {
     /// would delay the session's heartbeats and pings until it breaks.
     pub fn for_transfers(&self, controller: &str) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Dialer::endpoint(controller)?;
-        let endpoint = tuned(endpoint).keep_alive_timeout(TRANSFER_PING_TIMEOUT);
+        let endpoint = tuned(endpoint)
+            .keep_alive_timeout(TRANSFER_PING_TIMEOUT)
+            .max_frame_size(TRANSFER_FRAME_BYTES);
         Ok(self.dialer.lazy(&endpoint))
     }
 

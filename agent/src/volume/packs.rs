@@ -2,6 +2,7 @@
 //! decides what a new backup stores.
 
 pub mod plan;
+mod unpack;
 
 use std::fs::File;
 use std::io;
@@ -13,12 +14,12 @@ use nube_proto::agent::v1::{BackupIndex, BackupPack, PackedChunk};
 use nube_proto::v1::Blob;
 use nube_types::limits::MEMBERS_MAX;
 use prost::Message;
-use ring::digest::{SHA256, digest};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::task::JoinSet;
 use tokio_util::io::{InspectReader, StreamReader, SyncIoBridge};
 
+use self::unpack::{Target, Unpacker};
 use super::Sources;
 use super::changes::{CHUNK_BYTES, offset};
 use crate::host::{cancellable, sparse};
@@ -27,11 +28,8 @@ use crate::host::{cancellable, sparse};
 const INDEX_BYTES_MAX: u64 = 1 << 30;
 /// The fastest level.
 const COMPRESSION_LEVEL: i32 = 1;
-/// Chunks that one restore decompresses at once. More would take cores from the guests.
-const WRITES_AT_ONCE: usize = 4;
-/// A restore syncs after this many chunks. One sync at its end would hold up the disk's other users,
-/// such as a controller, for seconds.
-const CHUNKS_PER_SYNC: usize = (16 << 20) / CHUNK_BYTES;
+/// A restore has this many chunks under way, so that the disk works while the next ones arrive.
+const WRITES_AT_ONCE: usize = 8;
 
 pub fn describe(bytes: &[u8]) -> Blob {
     Blob {
@@ -135,62 +133,45 @@ pub async fn write_packs(
     packs: Vec<BackupPack>,
     disk: &Arc<File>,
 ) -> io::Result<()> {
+    let disk = Arc::new(Target::new(Arc::clone(disk))?);
     for pack in &packs {
-        with_any_copy(sources, || write_pack(sources, pack, disk)).await?;
+        with_any_copy(sources, || write_pack(sources, pack, &disk)).await?;
     }
     Ok(())
 }
 
-async fn write_pack(sources: &dyn Sources, pack: &BackupPack, disk: &Arc<File>) -> io::Result<()> {
-    let length = disk.metadata()?.len();
+async fn write_pack(
+    sources: &dyn Sources,
+    pack: &BackupPack,
+    disk: &Arc<Target>,
+) -> io::Result<()> {
     let file = pack
         .file
         .as_ref()
         .ok_or_else(|| damaged("its index is malformed"))?;
     let mut reader = open(sources, file).await?;
-    let mut writes = JoinSet::new();
-    for (number, chunk) in (1..).zip(pack.chunks.iter().cloned()) {
-        let mut stored = vec![0; (chunk.stored_bytes as usize).min(2 * CHUNK_BYTES)];
+    let mut writes = JoinSet::<io::Result<Unpacker>>::new();
+    for chunk in pack.chunks.iter().cloned() {
+        let finished = match writes.len() {
+            WRITES_AT_ONCE => writes.join_next().await,
+            _ => None,
+        };
+        let mut unpacker = match finished {
+            Some(written) => written??,
+            None => Unpacker::new()?,
+        };
         reader
-            .read_exact(&mut stored)
+            .read_exact(unpacker.input_for(&chunk))
             .await
             .map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof => damaged("a file was cut short"),
                 _ => error,
             })?;
-        if writes.len() == WRITES_AT_ONCE
-            && let Some(written) = writes.join_next().await
-        {
-            written??;
-        }
         let disk = Arc::clone(disk);
-        writes.spawn_blocking(move || {
-            write(&disk, length, &chunk, &stored)?;
-            match number % CHUNKS_PER_SYNC {
-                0 => disk.sync_data(),
-                _ => Ok(()),
-            }
-        });
+        writes.spawn_blocking(move || unpacker.write(&chunk, &disk).map(|()| unpacker));
     }
     while let Some(written) = writes.join_next().await {
         written??;
-    }
-    Ok(())
-}
-
-/// Decompresses and verifies a chunk, and writes it at each of its positions.
-fn write(disk: &File, length: u64, chunk: &PackedChunk, stored: &[u8]) -> io::Result<()> {
-    if chunk.positions.is_empty() {
-        return Ok(());
-    }
-    let bytes = zstd::bulk::decompress(stored, CHUNK_BYTES).ok();
-    let bytes = bytes.filter(|bytes| digest(&SHA256, bytes).as_ref() == chunk.sha256);
-    let bytes = bytes.ok_or_else(|| damaged("its data was altered"))?;
-    for at in chunk.positions.iter().copied().map(offset) {
-        if at + bytes.len() as u64 > length {
-            return Err(damaged("it is larger than the volume"));
-        }
-        disk.write_all_at(&bytes, at)?;
     }
     Ok(())
 }

@@ -314,6 +314,20 @@ fn obstacle(state: &State, instance: &Instance, job: &RestoreJob) -> Option<&'st
     }
 }
 
+/// Ends the restore of a disk if a host's report has just completed it. Before cluster version 4,
+/// only a tick does that.
+pub(crate) fn end_if_complete(state: &mut State, disk: Origin) {
+    let is_complete = |operation: &&Operation| {
+        let job = operation.as_restore();
+        job.and_then(|job| result(state, operation, job)) == Some(Ok(()))
+    };
+    if version::current(state) >= version::V4
+        && let Some(operation) = of_disk(state, disk).filter(is_complete)
+    {
+        operation::end(state, operation.clone(), Status::Succeeded, "");
+    }
+}
+
 /// Returns how a running restore ends now, or `None` if it goes on.
 pub(crate) fn result(
     state: &State,

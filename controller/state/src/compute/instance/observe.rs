@@ -20,8 +20,9 @@ use crate::compute::instance::{
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
+use crate::storage::backup::Origin;
 use crate::storage::loss::{self, OwnDisk};
-use crate::storage::volume;
+use crate::storage::{restore, volume};
 
 pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Outcome, Refusal> {
     let reference = || command.node.to_string();
@@ -71,7 +72,11 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             }
             overrun::observe(state, &mut instance, observed);
             let has_booted = !was_up && instance.is_up();
+            let was_restored = instance.restored.is_some();
             instance::store(state, instance);
+            if was_restored {
+                restore::end_if_complete(state, Origin::Instance(observed.instance));
+            }
             if has_booted {
                 crate::compute::lab::together::wake_with(state, observed.instance);
             }

@@ -16,8 +16,7 @@ use crate::compute::instance::{DesiredState, HostFailurePolicy, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::storage::backup::{self, Origin};
-use crate::storage::displaced;
-use crate::storage::volume;
+use crate::storage::{displaced, restore, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReportStorage {
@@ -93,6 +92,7 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
             .filter(|volume| volume.node == Some(command.node))
             .cloned()
         {
+            Some(volume) if volume.awaits_refill() => observe_refill(state, volume, result),
             Some(volume) => observe(state, volume, result),
             None => volume::forget_remnant(state, (command.node, result.volume)),
         }
@@ -101,6 +101,19 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
         moves::observe(state, command.node, result);
     }
     Ok(Outcome::Done)
+}
+
+/// Applies a result that may complete the restore of the volume, or that of its instance.
+fn observe_refill(state: &mut State, volume: Volume, result: &VolumeResult) {
+    let user = volume
+        .attachment
+        .as_ref()
+        .map(|attachment| attachment.instance);
+    observe(state, volume, result);
+    restore::end_if_complete(state, Origin::Volume(result.volume));
+    if let Some(instance) = user {
+        restore::end_if_complete(state, Origin::Instance(instance));
+    }
 }
 
 /// Applies a host's result for a volume's current generation, which may end an attach or a detach.
