@@ -7,7 +7,7 @@
 //! A mirror that fails or is cancelled during a guest's write corrupts QEMU's heap: the write still
 //! uses the job's freed bitmap. So an error only pauses the job, and it ends with the guest paused.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_proto::host::is_older_qemu;
 use serde_json::{Value, json};
@@ -32,6 +32,8 @@ pub struct Mirrors<'a> {
     nodes: Vec<String>,
     /// The mirrors that may still be in their first scan.
     scanning: BTreeSet<usize>,
+    /// The mirrors during whose first scan the guest has written nothing.
+    untouched: BTreeSet<usize>,
 }
 
 impl<'a> Mirrors<'a> {
@@ -40,6 +42,7 @@ impl<'a> Mirrors<'a> {
             control,
             nodes: Vec::new(),
             scanning: BTreeSet::new(),
+            untouched: BTreeSet::new(),
         }
     }
 
@@ -87,6 +90,11 @@ impl<'a> Mirrors<'a> {
                 self.execute("block-dirty-bitmap-disable", bitmap(&self.nodes[number]))
                     .await?;
                 self.scanning.remove(&number);
+                let early_bytes = early_writes(self.control)
+                    .await?
+                    .remove(&self.nodes[number]);
+                self.untouched
+                    .extend((early_bytes == Some(0)).then_some(number));
             }
         }
         let sum = |key| {
@@ -106,6 +114,10 @@ impl<'a> Mirrors<'a> {
                 .await?;
         }
         self.concluded().await?;
+        // Each further command prolongs the guest's pause by milliseconds.
+        if self.untouched.len() == self.nodes.len() {
+            return Ok(());
+        }
         for (number, node) in self.nodes.iter().enumerate() {
             let job = json!({
                 "job-id": name(number) + "-early", "device": node, "target": name(number),
@@ -203,16 +215,30 @@ pub async fn remove(control: &Qmp) -> Result<(), qmp::Error> {
         volume::remove(control, "blockdev-del", json!({ "node-name": name })).await?;
         volume::remove(control, "closefd", json!({ "fdname": name })).await?;
     }
-    let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
-    for node in nodes.await?.as_array().into_iter().flatten() {
-        let mut bitmaps = node["dirty-bitmaps"].as_array().into_iter().flatten();
-        if let Some(name) = node["node-name"].as_str()
-            && bitmaps.any(|bitmap| bitmap["name"] == EARLY_WRITES)
-        {
-            volume::remove(control, "block-dirty-bitmap-remove", bitmap(name)).await?;
-        }
+    for node in early_writes(control).await?.keys() {
+        volume::remove(control, "block-dirty-bitmap-remove", bitmap(node)).await?;
     }
     Ok(())
+}
+
+/// Returns the nodes that have the bitmap of early writes, each with the bytes that it lists.
+async fn early_writes(control: &Qmp) -> Result<BTreeMap<String, u64>, qmp::Error> {
+    let listing = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
+    let nodes = listing.await?;
+    let listed = |node: &Value| {
+        let mut bitmaps = node["dirty-bitmaps"].as_array()?.iter();
+        let bitmap = bitmaps.find(|bitmap| bitmap["name"] == EARLY_WRITES)?;
+        Some((
+            node["node-name"].as_str()?.to_owned(),
+            bitmap["count"].as_u64()?,
+        ))
+    };
+    Ok(nodes
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(listed)
+        .collect())
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use super::{
     MEMORY, Machine, Offer, POLL, addresses, failed, fault, mirrored, set_capabilities, socket_for,
 };
 use crate::error::DriverError;
+use crate::guest::PortSpec;
+use crate::host::conntrack::Flow;
 use crate::host::fingerprint;
 use crate::network::flows;
 use crate::runtime::qemu::copy::STAT_BLOCK_BYTES;
@@ -114,37 +116,48 @@ impl Qemu {
             downtime_ms: downtime_ms(&offer.machine, &offer.qemu),
             relays: Vec::new(),
         };
+        let sending = async {
+            sender
+                .send_until_paused(target, mirrored(record, disks))
+                .await?;
+            // A paused guest opens no connection, so they are listed while the rest is sent.
+            let (sent, flows) = tokio::join!(sender.send_rest(), self.flows_of(&record.spec.port));
+            sent.map(|()| flows)
+        };
         let sent = tokio::select! {
-            sent = sender.run(target, mirrored(record, disks)) => sent,
+            sent = sending => sent,
             // The target sends nothing now, so this means that it has left.
             left = transfer::receive::<()>(&mut link) => {
                 Err(left.err().map_or_else(|| failed("the new host is out of step"), Into::into))
             }
         };
-        if let Err(error) = sent {
-            // The target never got the last message, so the guest need not wait for the leader.
-            drop((sender, link));
-            self.undo_departure(record, live, id).await?;
-            return Err(explain(error));
-        }
+        let flows = match sent {
+            Ok(flows) => flows,
+            Err(error) => {
+                // The target never got the last message, so the guest need not wait for the leader.
+                drop((sender, link));
+                self.undo_departure(record, live, id).await?;
+                return Err(explain(error));
+            }
+        };
         nube_failpoint::reach("move-sent");
-        let guest_addresses = addresses(&record.spec.port);
-        let namespace = self
-            .host
-            .networks
-            .namespace(record.spec.port.network_number);
-        let flows = namespace
-            .run(move || flows::following(&guest_addresses))
-            .await;
-        let flows = flows.inspect_err(
-            |error| tracing::warn!(%error, "a VM moves without its conntrack entries"),
-        );
-        let flows = flows.unwrap_or_default();
         transfer::send(&mut link, &flows).await.map_err(fault)?;
         if acceptance == Acceptance::WithHistory {
             history.send(&mut link).await.map_err(fault)?;
         }
         transfer::receive(&mut link).await.map_err(fault)
+    }
+
+    /// Returns the VM's conntrack entries. A failure costs some connections, which is better than a
+    /// failed move.
+    async fn flows_of(&self, port: &PortSpec) -> Vec<Flow> {
+        let guest_addresses = addresses(port);
+        let namespace = self.host.networks.namespace(port.network_number);
+        let listing = namespace.run(move || flows::following(&guest_addresses));
+        listing.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "a VM moves without its conntrack entries");
+            Vec::new()
+        })
     }
 
     /// Describes the VM, and notes the move before anything is changed.
@@ -284,8 +297,12 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Copies the disks and then the memory. The mirrors end while QEMU pauses for the switchover.
-    async fn run(&mut self, target: &Target, nodes: Vec<(String, &str)>) -> Result<(), qmp::Error> {
+    /// Copies the disks and then the memory, until QEMU pauses the VM for the switchover.
+    async fn send_until_paused(
+        &mut self,
+        target: &Target,
+        nodes: Vec<(String, &str)>,
+    ) -> Result<(), qmp::Error> {
         let control = self.control;
         for (number, (node, _)) in nodes.iter().enumerate() {
             let name = mirror::name(number);
@@ -303,8 +320,13 @@ impl Sender<'_> {
         begin_migration(control, self.downtime_ms).await?;
         self.await_migration("pre-switchover").await?;
         nube_failpoint::reach("move-paused");
+        Ok(())
+    }
+
+    /// Ends the mirrors, and sends the rest of the memory and the state of the devices.
+    async fn send_rest(&mut self) -> Result<(), qmp::Error> {
         self.mirrors.finish().await?;
-        control
+        self.control
             .execute(
                 "migrate-continue",
                 json!({ "state": "pre-switchover" }),
