@@ -153,7 +153,7 @@ impl Networks {
             .map_err(|error| DriverError::host("create port", error))
     }
 
-    /// Whether the port's namespace exists. It may be incomplete; each new port repairs it.
+    /// Whether the port's namespace exists. It may be incomplete until its first port.
     pub fn is_here(&self, port: &PortSpec) -> bool {
         self.namespace(port.network_number).exists()
     }

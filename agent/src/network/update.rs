@@ -24,6 +24,8 @@ use crate::host::nft::{self, Element, Filled, Standing, Table};
 #[derive(Debug)]
 pub struct Installed {
     rules: Filled,
+    /// The generation with which `rules` were rendered. The kernel may have another.
+    generation: u32,
     /// This host's overlay address, and the table of the sources that the overlay accepts.
     sources: Option<(Ipv4Addr, Filled)>,
     /// The number of ports on each other host, and one more for an edge.
@@ -52,7 +54,8 @@ impl Installed {
         let members: Vec<_> = ports()
             .flat_map(|port| groups::members(&named, port))
             .collect();
-        let (rules, whole) = Filled::new(rules::table(policy, rand::random()), &members);
+        let generation = rand::random();
+        let (rules, whole) = Filled::new(rules::table(policy, generation), &members);
         let mut hosts = BTreeMap::new();
         let sources = policy.overlay.map(|own| {
             let edges = || policy.spec.outside.ways.remote_edges(Some(own));
@@ -72,6 +75,7 @@ impl Installed {
         let (sources, whole_sources) = sources.unzip();
         let installed = Self {
             rules,
+            generation,
             sources,
             hosts,
             uplink,
@@ -132,28 +136,33 @@ impl Installed {
             ports: spec::Ports::new(),
             ..spec.clone()
         };
-        let only_adds_remote_ports = before.guests.keys().eq(after.guests.keys())
+        let only_adds_ports = before.guests.keys().all(|id| after.guests.contains_key(id))
             && settings(before.spec) == settings(after.spec)
-            && ports
+            && ports.iter().all(|(_, old, _)| old.is_none());
+        let adds_local_port = before.guests.len() != after.guests.len()
+            || ports
                 .iter()
-                .all(|(_, old, new)| old.is_none() && new.is_some_and(|port| !port.local));
-        let mut commands = Vec::new();
-        if !only_adds_remote_ports {
-            let policy = Policy {
-                spec: after.spec,
-                overlay: self.own(),
-                guests: &after.guests.keys().copied().collect(),
-            };
-            let rules = rules::table(&policy, rand::random());
-            if !self.rules.fits(&rules) {
-                return None;
+                .any(|(_, _, new)| new.is_some_and(|port| port.local));
+        let policy = Policy {
+            spec: after.spec,
+            overlay: self.own(),
+            guests: &after.guests.keys().copied().collect(),
+        };
+        let additions = match (only_adds_ports, adds_local_port) {
+            (true, false) => Some(Vec::new()),
+            (true, true) => self.extend_rules(&policy),
+            (false, _) => None,
+        };
+        let (mut commands, replaces_rules) = match additions {
+            Some(additions) => (additions, false),
+            None => {
+                // A former member's flows must be evaluated again.
+                let has_outdated_flows = !removed.is_empty() || ports.iter().any(outdates_flows);
+                let commands = self.replace_rules(&policy, has_outdated_flows)?;
+                let replaces_rules = !commands.is_empty();
+                (commands, replaces_rules)
             }
-            // A former member's flows must be evaluated again.
-            if !self.rules.has(&rules) || !removed.is_empty() {
-                commands = self.rules.replace_rules(rules);
-            }
-        }
-        let replaces_rules = !commands.is_empty();
+        };
         commands.extend(self.rules.edit(&removed, &added));
         if let Some((own, sources)) = &mut self.sources {
             let (mut removed, mut added) =
@@ -163,6 +172,35 @@ impl Installed {
             commands.extend(sources.edit(&removed, &added));
         }
         Some((commands, replaces_rules))
+    }
+
+    /// Returns the commands that add new local ports, unless they need rules of their own. No flow
+    /// leads to a new port, so the generation stays.
+    fn extend_rules(&mut self, policy: &Policy<'_>) -> Option<Vec<Value>> {
+        let rules = rules::table(policy, self.generation);
+        match self.rules.has(&rules) {
+            true => Some(Vec::new()),
+            false => self.rules.extend_rules(&rules, rules::filter::GUEST_FLOWS),
+        }
+    }
+
+    /// Returns the commands that install a new generation, if the rules differ or flows must be
+    /// evaluated again. Returns `None` if the rules need sets for other groups than before.
+    fn replace_rules(
+        &mut self,
+        policy: &Policy<'_>,
+        has_outdated_flows: bool,
+    ) -> Option<Vec<Value>> {
+        let generation = rand::random();
+        let rules = rules::table(policy, generation);
+        if !self.rules.fits(&rules) {
+            return None;
+        }
+        if self.rules.has(&rules) && !has_outdated_flows {
+            return Some(Vec::new());
+        }
+        self.generation = generation;
+        Some(self.rules.replace_rules(rules))
     }
 
     /// Returns the plan for only these instances and hosts.
@@ -179,6 +217,16 @@ impl Installed {
         }
         hosts.iter().for_each(|host| plan.add_host(*host));
         plan
+    }
+}
+
+/// Returns whether accepted flows could now lead to a local guest whose groups they have not passed.
+fn outdates_flows((_, old, new): &PortChange<'_>) -> bool {
+    match (old, new) {
+        (None, _) => false,
+        // A later port may get its address.
+        (Some(_), None) => true,
+        (Some(old), Some(new)) => new.address != old.address || (new.local && !old.local),
     }
 }
 

@@ -4,7 +4,7 @@
 //! The pair is deleted with the container's network namespace, at the end of each run.
 
 use std::io;
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::firewall::HostPolicy;
 use super::port::Networks;
-use super::tenant::{ensure_ports, tap_name, unplug};
+use super::tenant::{ensure_ports, has_taps, tap_name, unplug};
 use crate::error::DriverError;
 use crate::guest::PortSpec;
 use crate::host::link::{Links, set_sysctl};
@@ -96,7 +96,12 @@ impl Networks {
         let Some(first) = requests.first() else {
             return Ok(());
         };
-        self.make_home(&first.port, policy).await?;
+        let namespace = self.namespace(first.port.network_number);
+        let gateways = Vec::from_iter(requests.iter().map(|request| request.port.gateway));
+        let check = move || is_ready_for(gateways);
+        if !namespace.exists() || !namespace.run_async(check).await.map_err(fault)? {
+            self.make_home(&first.port, policy).await?;
+        }
         let peers = requests.iter().map(|request| {
             let peer = request.inside.try_clone()?;
             Ok((
@@ -118,9 +123,17 @@ impl Networks {
             }
             ensure_ports(ports).await
         };
-        let namespace = self.namespace(first.port.network_number);
         namespace.run_async(make).await.map_err(fault)
     }
+}
+
+/// In the network's namespace: whether ports with these gateways need nothing more. A network is
+/// complete before it gets its first port.
+async fn is_ready_for(gateways: Vec<Ipv4Addr>) -> io::Result<bool> {
+    let links = Links::open()?;
+    let addresses = links.addresses().await?;
+    let is_assigned = |gateway| addresses.iter().any(|(_, address, _)| address == gateway);
+    Ok(gateways.iter().all(is_assigned) && has_taps(&links).await?)
 }
 
 fn fault(error: impl std::fmt::Display) -> DriverError {

@@ -81,6 +81,35 @@ impl Filled {
         commands
     }
 
+    /// Returns the commands that lead to these rules, if they only have more elements in their small
+    /// sets and maps, and more rules in `unordered_chain`. Otherwise nothing is changed.
+    pub fn extend_rules(&mut self, rules: &Table, unordered_chain: &str) -> Option<Vec<Value>> {
+        let mut installed = self.rules.content().peekable();
+        let mut commands = Vec::new();
+        for command in rules.content() {
+            if installed.next_if_eq(&command).is_some() {
+                continue;
+            }
+            if command["add"]["rule"]["chain"] == unordered_chain {
+                commands.push(command.clone());
+                continue;
+            }
+            commands.extend(self.elements("add", &added_elements(installed.next()?, command)?));
+        }
+        if installed.next().is_some() {
+            return None;
+        }
+        drop(installed);
+        for mark in &self.rules.marks {
+            commands.push(self.command("flush", "chain", mark));
+            commands.push(self.command("delete", "chain", mark));
+        }
+        let is_mark = |command: &&Value| rules.is_mark(command);
+        commands.extend(rules.commands.iter().filter(is_mark).cloned());
+        self.rules = rules.clone();
+        Some(commands)
+    }
+
     /// Returns the commands that change elements.
     pub fn edit(&mut self, removed: &[Element], added: &[Element]) -> Vec<Value> {
         let mut commands = self.elements("delete", removed);
@@ -123,6 +152,49 @@ impl Filled {
         });
         commands.collect()
     }
+}
+
+impl Table {
+    /// Returns whether the command adds a chain with the content's hash, or that chain's rule.
+    fn is_mark(&self, command: &Value) -> bool {
+        let added = &command["add"];
+        let adds =
+            |mark: &String| added["chain"]["name"] == *mark || added["rule"]["chain"] == *mark;
+        self.marks.iter().any(adds)
+    }
+
+    fn content(&self) -> impl Iterator<Item = &Value> {
+        self.commands
+            .iter()
+            .filter(|command| !self.is_mark(command))
+    }
+}
+
+/// Compares two commands that add the same set or map. Returns the elements that only the new one
+/// has, or `None` if they differ in any other way.
+fn added_elements(old: &Value, new: &Value) -> Option<Vec<Element>> {
+    let kind = ["set", "map"]
+        .into_iter()
+        .find(|kind| new["add"][kind].is_object())?;
+    let split = |command: &Value| {
+        let mut declaration = command["add"][kind].as_object()?.clone();
+        let elements = declaration.remove("elem").unwrap_or_default();
+        let elements = elements.as_array().into_iter().flatten();
+        let by_text = BTreeMap::from_iter(elements.map(|value| (value.to_string(), value.clone())));
+        Some((declaration, by_text))
+    };
+    let (old_declaration, old_elements) = split(old)?;
+    let (declaration, mut elements) = split(new)?;
+    let keeps_all = old_elements
+        .keys()
+        .all(|text| elements.remove(text).is_some());
+    let set = declaration.get("name")?.as_str()?;
+    let element = |value| Element {
+        set: set.to_owned(),
+        value,
+    };
+    (keeps_all && declaration == old_declaration)
+        .then(|| elements.into_values().map(element).collect())
 }
 
 /// The names of a table's chains, sets or maps.

@@ -194,7 +194,7 @@ async fn changes_write_only_themselves_and_leave_nothing_to_repair() {
         let _ = listener.accept();
     }
     let four = lab.guest(3, 0, 14, &[1]).await;
-    assert_eq!(written(&mut lab).await, [1, 0, 2], "a local port");
+    assert_eq!(written(&mut lab).await, [0, 1, 2], "a local port");
     drop(four.connect(one.v4(), 7000).await);
     // Last, the other host leaves the network.
     for (host, guest, routes) in [(0, four, 0), (1, three, 2), (1, two, 3)] {

@@ -20,6 +20,9 @@ const FLOWS_PER_GUEST_MAX: u32 = 16_384;
 /// The limit on the flows through a NAT gateway from a network's guests on other hosts.
 const FLOWS_PER_NAT_MAX: u32 = 65_536;
 
+/// The chain with one rule for each guest. The order of its rules does not matter.
+pub const GUEST_FLOWS: &str = "guest_flows";
+
 /// Adds the drop counters, which are for debugging.
 pub fn counters(rules: &mut Rules) {
     for name in [
@@ -195,9 +198,14 @@ fn entries(rules: &mut Rules, policy: &Policy<'_>, way: &str, mark: &Value) {
 
 /// Limits new flows per guest and NAT gateway, because the host has one conntrack table for all.
 fn limit_flows(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
+    rules.chain(GUEST_FLOWS);
+    rules.rule(chain, vec![jump(GUEST_FLOWS)]);
     for tap in policy.local().keys() {
         let over = json!({ "ct count": { "val": FLOWS_PER_GUEST_MAX, "inv": true } });
-        rules.rule(chain, vec![from_link(tap), over, count("flows"), drop()]);
+        rules.rule(
+            GUEST_FLOWS,
+            vec![from_link(tap), over, count("flows"), drop()],
+        );
     }
     if policy.nats().next().is_some() {
         let over = json!({ "ct count": { "val": FLOWS_PER_NAT_MAX, "inv": true } });
