@@ -137,6 +137,12 @@ pub(crate) fn keep(
         }
         Origin::Volume(id) => {
             let volume = resource::get::<Volume>(state, &id)?.clone();
+            // An inspection deletes a displaced disk without a content.
+            if volume.content.is_none() {
+                let why = "was never attached in this cluster, so it has no other data to keep; \
+                           adopt it without `--as-volume`";
+                return Err(volume.conflict(why));
+            }
             let copy = Volume {
                 node: Some(node),
                 size,

@@ -3,18 +3,18 @@
 use nube_state::billing::budget::{self, Action};
 use nube_state::cluster::node::data::{self, Cause, Fault, Proof};
 use nube_state::cluster::{problem, version};
-use nube_state::command::{PowerAction, RecoverNode, StartRestore};
+use nube_state::command::{AdoptVolume, PowerAction, RecoverNode, StartRestore};
 use nube_state::storage::backup::Origin;
 use nube_state::storage::backup::protection::{self, DefaultSchedule};
 use nube_state::storage::loss::{OwnDisk, Presence};
 use nube_state::storage::restore::volume::StartVolumeRestore;
-use nube_state::storage::volume::Backend;
+use nube_state::storage::volume::{Backend, Content};
 use nube_state::{Command, HostFailurePolicy, InstanceState};
 use nube_types::lineage::Lineage;
 use nube_types::{InstanceId, Mib, NodeId, OperationId, TimestampMs};
 
-use super::cloud::{Cloud, EVERY_S};
-use super::{DATA, DATA_DISK, HOME, OWN_DISK, SPARE, VM};
+use super::cloud::{Cloud, EVERY_S, new_volume};
+use super::{DATA, DATA_DISK, HOME, OWN_DISK, SPARE, THIRD, VM};
 use crate::fixture::{self, PROJECT, recorded};
 
 /// [`VM`] runs on [`HOME`] with the volume [`DATA`], and its host has reported its disk.
@@ -181,6 +181,29 @@ fn a_recovery_reports_a_lost_volume_to_its_tenant() {
     for words in ["was restored without it", "cloudctl backup acknowledge"] {
         assert!(told.contains(words), "{told}");
     }
+}
+
+/// After a restore of the cluster, a volume that the state has never attached may have data.
+#[test]
+fn a_copy_of_a_volume_without_content_is_kept_only_once_one_is_adopted() {
+    let mut cloud = Cloud::new();
+    cloud.done(fixture::raise_version(4));
+    cloud.done(new_volume(DATA, Backend::Local, None));
+    let size = cloud.volume(DATA).size;
+    let keep = |node| Command::KeepCopy(node, DATA_DISK, size);
+    cloud.refuses(keep(SPARE), "adopt it without `--as-volume`");
+
+    cloud.done(Command::AdoptVolume(Box::new(AdoptVolume {
+        node: SPARE,
+        id: DATA,
+        size,
+        content: Content::Block,
+        new: None,
+    })));
+    cloud.done(keep(THIRD));
+    let kept = cloud.inspect(THIRD, THIRD, &[DATA_DISK]);
+    assert_eq!(cloud.volume(kept[0]).content, Some(Content::Block));
+    assert!(cloud.state().remnants.is_empty());
 }
 
 #[test]
