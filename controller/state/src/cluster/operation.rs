@@ -386,7 +386,7 @@ pub(crate) fn advance(state: &mut State) {
             Work::Restore(job) => {
                 match restore::result(state, operation, job) {
                     Some(Ok(())) => end(state, operation.clone(), Status::Succeeded, ""),
-                    Some(Err(problem)) => end(state, operation.clone(), Status::Failed, &problem),
+                    Some(Err(problem)) => abort(state, operation.clone(), Status::Failed, &problem),
                     None => {}
                 }
                 continue;

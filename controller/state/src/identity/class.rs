@@ -96,6 +96,14 @@ impl Record for Coursework {
     }
 }
 
+/// Who asks to replace a disk. Neither a student's delete protection nor their running operations
+/// prevent what the class asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Requester {
+    Project,
+    Class,
+}
+
 /// Why a class backs a server up. Neither the student's quota nor their limits prevent that.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Purpose {

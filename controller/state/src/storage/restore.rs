@@ -27,6 +27,7 @@ use crate::cluster::operation::{self, Operation, Status, Work};
 use crate::cluster::{problem, version};
 use crate::compute::instance::admission::{self, Action, Condition};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
+use crate::identity::class::Requester;
 use crate::storage::backup::{Backup, Origin};
 use crate::storage::loss;
 use crate::storage::volume::{Volume, of_instance as volumes_of};
@@ -180,6 +181,14 @@ pub fn is_pending(state: &State, disk: Origin) -> bool {
 
 /// Makes all checks of [`StartRestore`], and returns what it would do to each disk.
 pub fn check<'a>(state: &'a State, command: &StartRestore) -> Result<Plan<'a>, Refusal> {
+    check_for(state, command, Requester::Project)
+}
+
+fn check_for<'a>(
+    state: &'a State,
+    command: &StartRestore,
+    requester: Requester,
+) -> Result<Plan<'a>, Refusal> {
     let instance = instance::living(state, command.project, command.instance)?;
     let refuse = |why: String| Err(Refusal::conflict(Kind::Instance, &instance.name, why));
     let is_lost = recovery::is_lost(state, instance);
@@ -199,13 +208,17 @@ pub fn check<'a>(state: &'a State, command: &StartRestore) -> Result<Plan<'a>, R
             );
         }
         // The protection is for the data, and a missing disk has none.
-        if command.backup.is_some() || !loss::lacks_disk(state, instance) {
+        let replaces_data = command.backup.is_some() || !loss::lacks_disk(state, instance);
+        if replaces_data && requester == Requester::Project {
             instance::update::check_unprotected(instance)?;
         }
         check_host(state, instance)?;
         instance::rebuild::check_host_works(state, instance)?;
     }
-    operation::check_new(state, command.project, command.operation)?;
+    match requester {
+        Requester::Project => operation::check_new(state, command.project, command.operation)?,
+        Requester::Class => resource::check_id::<Operation>(state, &command.operation)?,
+    }
     ledger::check_room(state, command.project)?;
     let plan = plan::for_instance(state, instance, command.backup, command.may_rebuild)?;
     plan.check(state)?;
@@ -223,9 +236,17 @@ pub(crate) fn running_backups<'a>(
         .filter(move |operation| operation.as_backup().is_some() && disks.contains(&operation.disk))
 }
 
-/// Creates the operation. The instance stays unchanged until the leader has checked the backups.
 pub(crate) fn start(state: &mut State, command: &StartRestore) -> Result<Outcome, Refusal> {
-    let plan = check(state, command)?;
+    start_for(state, command, Requester::Project)
+}
+
+/// Creates the operation. The instance stays unchanged until the leader has checked the backups.
+pub(crate) fn start_for(
+    state: &mut State,
+    command: &StartRestore,
+    requester: Requester,
+) -> Result<Outcome, Refusal> {
+    let plan = check_for(state, command, requester)?;
     let instance = plan.instance;
     let mut job = RestoreJob::new(state, instance, command.may_rebuild);
     // Only a recovery may fall back to an older backup, because it has no current data to lose.
@@ -233,7 +254,9 @@ pub(crate) fn start(state: &mut State, command: &StartRestore) -> Result<Outcome
         true => command.backup,
         false => command.backup.or(plan.root_backup().map(|root| root.id)),
     };
-    let restore = job.into_operation(state, command.operation, instance);
+    let mut restore = job.into_operation(state, command.operation, instance);
+    // A lab has more servers than its project may have operations.
+    restore.by_operator = requester == Requester::Class;
 
     // A scheduled backup would copy the data that is being discarded, and expire an older one.
     for backup in Vec::from_iter(running_backups(state, instance).cloned()) {

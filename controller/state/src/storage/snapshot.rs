@@ -18,6 +18,7 @@ use crate::cluster::event::Note;
 use crate::cluster::version;
 use crate::command::RegisterImage;
 use crate::compute::instance::{self, Instance};
+use crate::identity::class::Requester;
 use crate::outcome::{Outcome, Refusal};
 use crate::reference::{self, Deleted, OnDelete, Reference};
 use crate::resource::{name_of, owned_resource};
@@ -123,7 +124,7 @@ pub(crate) fn restore(
     let instance = instance::living(state, project, snapshot.instance)?.clone();
     let restored = Note::of_instance("instance.restored", state, project, instance.id)
         .detail(format!("root disk from snapshot {}", snapshot.name));
-    let outcome = instance::rebuild::replace_disk(state, instance, image)?;
+    let outcome = instance::rebuild::replace_disk(state, instance, image, Requester::Project)?;
     // The command's own event is about the snapshot, so the instance's history lacks the cause.
     if version::current(state) >= version::V3 {
         state.notes.push(restored);

@@ -14,6 +14,7 @@ use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{
     self, DesiredState, Instance, InstanceStage, InstanceState, keys, pinned, resize, update,
 };
+use crate::identity::class::Requester;
 use crate::outcome::{Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
@@ -44,6 +45,14 @@ fn kind(image: &Image) -> &'static str {
 }
 
 pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Outcome, Refusal> {
+    rebuild_for(state, command, Requester::Project)
+}
+
+pub(crate) fn rebuild_for(
+    state: &mut State,
+    command: &RebuildInstance,
+    requester: Requester,
+) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, command.project, command.instance)?.clone();
     instance.keep_after_shutdown(state.time);
     let current_image = resource::get::<Image>(state, &instance.image)?;
@@ -71,7 +80,7 @@ pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Ou
     if let Some(user_data) = &command.user_data_sealed {
         instance.user_data_sealed.clone_from(user_data);
     }
-    let outcome = replace_disk(state, instance, command.image)?;
+    let outcome = replace_disk(state, instance, command.image, requester)?;
     crate::identity::class::handout::note_rebuild(state, command);
     Ok(outcome)
 }
@@ -90,8 +99,11 @@ pub(crate) fn replace_disk(
     state: &mut State,
     mut instance: Instance,
     image: ImageId,
+    requester: Requester,
 ) -> Result<Outcome, Refusal> {
-    update::check_unprotected(&instance)?;
+    if requester == Requester::Project {
+        update::check_unprotected(&instance)?;
+    }
     admission::check(state, &instance, Action::Rebuild)?;
     let root_volume = volume::root_of(state, instance.id).cloned();
     if version::current(state) < version::V3 {

@@ -7,13 +7,13 @@ use nube_types::ability::Ability;
 use nube_types::limits::{REPLACED_DISK_DAYS, REPLACED_DISKS_MAX};
 use nube_types::{BackupId, ImageId, InstanceId, ProjectId, TimestampMs};
 
-use super::{Coursework, Purpose};
+use super::{Coursework, Purpose, Requester};
 use crate::billing::account;
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
 use crate::cluster::{clock, problem};
 use crate::command::{RebuildInstance, StartRestore};
-use crate::compute::instance::{self, rebuild};
+use crate::compute::instance::rebuild;
 use crate::compute::lab;
 use crate::identity::child;
 use crate::storage::backup::{self, protection};
@@ -158,62 +158,55 @@ pub(crate) fn start(
     })
 }
 
-/// Replaces the disk. A student's delete protection does not bind the teacher.
+/// Replaces the disk, or starts the restore that will.
 fn replace(
     state: &mut State,
     project: ProjectId,
     server: InstanceId,
     replacement: &Replacement,
 ) -> Result<Outcome, Refusal> {
-    state.atomically(|state| {
-        let unprotected = Instance {
-            protected: false,
-            ..instance::living(state, project, server)?.clone()
-        };
-        instance::store(state, unprotected);
-        match replacement {
-            Replacement::Template(image, user_data) => {
-                let command = RebuildInstance {
-                    project,
-                    instance: server,
-                    image: *image,
-                    user_data_sealed: Some(user_data.to_vec()),
-                };
-                lab::change::retype(state, server)?;
-                let outcome = rebuild::rebuild(state, &command)?;
-                lab::change::rewire(state, server, None)?;
-                Ok(outcome)
-            }
-            Replacement::Backup(backup) => {
-                let command = StartRestore {
-                    operation: super::operation_id(state, server),
-                    project,
-                    instance: server,
-                    backup: Some(*backup),
-                    may_rebuild: false,
-                };
-                let outcome = restore::start(state, &command)?;
-                let cables = state
-                    .coursework
-                    .get(&project)
-                    .and_then(|coursework| coursework.replaced_cables.get(backup));
-                if let Some(cables) = cables.cloned() {
-                    lab::change::rewire(state, server, Some(cables))?;
-                }
-                // A lab has more servers than its project may have operations.
-                if let Some(operation) = state.operations.get(&command.operation).cloned() {
-                    crate::cluster::operation::store(
-                        state,
-                        Operation {
-                            by_operator: true,
-                            ..operation
-                        },
-                    );
-                }
-                Ok(outcome)
-            }
+    state.atomically(|state| match replacement {
+        Replacement::Template(image, user_data) => {
+            let command = RebuildInstance {
+                project,
+                instance: server,
+                image: *image,
+                user_data_sealed: Some(user_data.to_vec()),
+            };
+            lab::change::retype(state, server)?;
+            let outcome = rebuild::rebuild_for(state, &command, Requester::Class)?;
+            lab::change::rewire(state, server, None)?;
+            Ok(outcome)
+        }
+        Replacement::Backup(backup) => {
+            let command = StartRestore {
+                operation: super::operation_id(state, server),
+                project,
+                instance: server,
+                backup: Some(*backup),
+                may_rebuild: false,
+            };
+            restore::start_for(state, &command, Requester::Class)
         }
     })
+}
+
+/// Returns the backup that an undo brings back, if the operation is its restore and has not begun.
+fn awaited_backup(operation: &Operation) -> Option<BackupId> {
+    // The only other restores of the operator are recoveries, which choose their backups later.
+    let job = operation.as_restore().filter(|_| operation.by_operator)?;
+    job.backup.filter(|_| job.to.is_none())
+}
+
+/// Gives a lab's server the cables of its earlier disk, if the restore that begins is an undo.
+pub(crate) fn restore_cables(state: &mut State, operation: &Operation) -> Result<(), Refusal> {
+    let coursework = state.coursework.get(&operation.project);
+    let cables = awaited_backup(operation)
+        .and_then(|backup| coursework?.replaced_cables.get(&backup).cloned());
+    match operation.instance().zip(cables) {
+        Some((server, cables)) => lab::change::rewire(state, server, Some(cables)),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn after_backup(
@@ -264,8 +257,7 @@ fn record_failure(state: &mut State, project: ProjectId, cause: &str) {
 
 /// Records the failure of an undo whose restore ends before it has replaced the disk.
 pub(crate) fn note_aborted_restore(state: &mut State, operation: &Operation, problem: &str) {
-    let waiting = operation.as_restore().filter(|job| job.to.is_none());
-    let backup = waiting.and_then(|job| job.backup);
+    let backup = awaited_backup(operation);
     if replaced_disks(state, operation.project).any(|(disk, _)| Some(disk.backup) == backup) {
         let problem = if problem.is_empty() {
             "it was cancelled"

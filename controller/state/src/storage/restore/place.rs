@@ -13,7 +13,7 @@ use crate::cluster::operation::{self, Work, moves};
 use crate::cluster::{node, problem, trust, version};
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState, pinned, rebuild};
 use crate::compute::{hardware, placement};
-use crate::identity::class::{collection, handout};
+use crate::identity::class::{collection, handout, reset};
 use crate::network::uplink;
 use crate::storage::backup::{self, Backup, Origin, schedule};
 use crate::storage::volume::{self, Volume, refill};
@@ -164,6 +164,7 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
                 collection::mark_collected(state, plan.instance, backup.id);
             }
         }
+        reset::restore_cables(state, operation)?;
         state.notes.push(note(&plan));
 
         job.epoch = resource::get::<Instance>(state, &plan.instance.id)?.epoch;

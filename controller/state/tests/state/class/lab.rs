@@ -198,3 +198,31 @@ fn a_reset_of_one_server_and_its_undo_leave_the_others_alone() {
     assert_eq!(cloud.macs(ROUTER), macs);
     assert_eq!(cloud.instance(PC), &pc);
 }
+
+#[test]
+fn an_undo_changes_the_cables_only_with_the_disk() {
+    let mut cloud = term_with_lab();
+    let reset_to = |replacement| Command::ResetSeat(PROJECT, replacement, Some(ROUTER));
+    cloud.done(reset_to(Replacement::Template(
+        IMAGES[1],
+        Vec::new().into(),
+    )));
+    let term_work = finish_backup(&mut cloud, ROUTER);
+    cloud.settle();
+    loss::report(&mut cloud, Origin::Instance(ROUTER), true);
+    cloud.done(lab::unplug(ROUTER, 1));
+
+    cloud.done(reset_to(Replacement::Backup(term_work)));
+    finish_backup(&mut cloud, ROUTER);
+    let restore = cloud.restore_of(ROUTER).expect("a restore");
+    cloud.done(Command::FailOperation(
+        restore,
+        "a chunk is damaged".to_owned(),
+    ));
+    assert_eq!(cloud.plugged(ROUTER), ["lab.lan"]);
+
+    cloud.done(reset_to(Replacement::Backup(term_work)));
+    finish_backup(&mut cloud, ROUTER);
+    cloud.finish_restore(ROUTER, HOME);
+    assert_eq!(cloud.plugged(ROUTER), ["lab.lan", "lab.wan"]);
+}

@@ -143,6 +143,37 @@ fn an_undo_whose_restore_fails_is_reported_as_failed() {
 }
 
 #[test]
+fn an_undo_whose_host_falls_silent_is_reported_as_failed() {
+    let mut cloud = term();
+    let term_work = reset(&mut cloud);
+    cloud.done(to_backup(term_work));
+    cloud.finish_backup();
+    cloud.silence(HOME);
+    cloud.pass(1_000);
+    let told = cloud.teacher_problems();
+    assert!(
+        told.contains("the restore has ended: its host does not answer"),
+        "{told}"
+    );
+}
+
+#[test]
+fn delete_protection_outlasts_a_reset_and_its_undo() {
+    let mut cloud = term();
+    cloud.done(fixture::settings::update(VM, |update| {
+        update.protected = Some(true)
+    }));
+    let term_work = reset(&mut cloud);
+    assert_eq!(previous_disk(&cloud), Some(term_work));
+    assert!(cloud.instance(VM).protected);
+
+    cloud.done(to_backup(term_work));
+    cloud.finish_backup();
+    cloud.finish_restore(VM, HOME);
+    assert!(cloud.instance(VM).protected);
+}
+
+#[test]
 fn a_server_that_has_not_run_since_an_undo_is_collected() {
     let (mut cloud, term_work) = undone();
     cloud.done(super::collect(1, 0));
