@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use nube_types::limits::{COLLECT_AGE_MS, COLLECT_EVERY_MS};
+use nube_types::limits::{
+    COLLECT_AGE_MS, COLLECT_EVERY_MS, COLLECTIONS_PER_CLASS_MAX, REPLACED_DISKS_MAX,
+};
 use nube_types::{ProjectId, TimestampMs};
 
 use crate::cluster::version;
@@ -16,6 +18,11 @@ use crate::table::Record;
 const MINUTE_MS: u64 = 60_000;
 /// The longest time for which a released file stays.
 const WAIT_MS: u64 = COLLECT_AGE_MS + COLLECT_EVERY_MS;
+/// The files that await collection may take this many times the project's quota.
+const QUOTAS_MAX: u64 = 2;
+/// A class may also have released all the backups that it can keep of a student's disks.
+const QUOTAS_FOR_CLASS_MAX: u64 =
+    QUOTAS_MAX + (COLLECTIONS_PER_CLASS_MAX + REPLACED_DISKS_MAX) as u64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
@@ -64,6 +71,20 @@ pub(crate) fn note(state: &mut State, project: ProjectId, files: Files, size_byt
 
 /// Refuses new files while more than twice the quota for them waits for collection.
 pub(crate) fn check(state: &State, project: ProjectId, files: Files) -> Result<(), Refusal> {
+    check_up_to(state, project, files, QUOTAS_MAX)
+}
+
+/// Like [`check`] for a class's backup, with a limit that the student's own backups cannot reach.
+pub(crate) fn check_for_class(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    check_up_to(state, project, Files::Backups, QUOTAS_FOR_CLASS_MAX)
+}
+
+fn check_up_to(
+    state: &State,
+    project: ProjectId,
+    files: Files,
+    quotas_max: u64,
+) -> Result<(), Refusal> {
     let quota = project::find(state, project)?.quota;
     let (description, quota) = match files {
         Files::Images => ("images and snapshots", quota.image_mib_max()),
@@ -78,7 +99,7 @@ pub(crate) fn check(state: &State, project: ProjectId, files: Files) -> Result<(
     let bytes = waiting
         .map(|(_, bytes)| *bytes)
         .fold(0, u64::saturating_add);
-    let limit = quota.saturating_mul(2);
+    let limit = quota.saturating_mul(quotas_max);
     let minutes = WAIT_MS / MINUTE_MS;
     if bytes.div_ceil(1 << 20) <= limit {
         return Ok(());

@@ -18,13 +18,15 @@ use nube_state::compute::timetable::{Lesson, Owner, Period, Week};
 use nube_state::identity::class::collection::Collection;
 use nube_state::identity::class::{ChangeClass, ClassEdit};
 use nube_state::storage::backup::Origin;
+use nube_state::storage::volume::Backend;
 use nube_state::{Command, HostFailurePolicy};
+use nube_types::limits::OPERATIONS_PER_PROJECT_MAX;
 use nube_types::sleep::Entry;
-use nube_types::{BackupId, OperationId};
+use nube_types::{BackupId, OperationId, VolumeId};
 
 use crate::fixture::class::{CLASS, TEACHER};
 use crate::fixture::{self, PROJECT, at_ms};
-use crate::storage::restore::cloud::Cloud;
+use crate::storage::restore::cloud::{Cloud, new_volume};
 use crate::storage::restore::{HOME, MINUTE_MS, VM, loss};
 
 pub const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -120,9 +122,23 @@ impl Cloud {
         }));
     }
 
+    /// The student starts as many backups of new volumes as a project may have operations.
+    fn use_up_operations(&mut self) {
+        for _ in 0..OPERATIONS_PER_PROJECT_MAX {
+            let volume = VolumeId(self.new_id());
+            self.done(new_volume(volume, Backend::Local, None));
+            let (_, backup) = self.backup_command(Origin::Volume(volume));
+            self.done(backup);
+        }
+        let (_, one_more) = self.backup_command(Origin::Instance(VM));
+        self.refuses(one_more, "running operations");
+    }
+
+    /// Returns the running backup of [`VM`].
     fn running_backup(&self) -> Option<OperationId> {
-        let mut running = operation::running(self.state());
-        let backup = running.find(|operation| operation.as_backup().is_some());
+        let mut backups =
+            operation::running(self.state()).filter(|operation| operation.as_backup().is_some());
+        let backup = backups.find(|operation| operation.disk == Origin::Instance(VM));
         backup.map(|operation| operation.id)
     }
 

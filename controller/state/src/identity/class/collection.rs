@@ -15,9 +15,9 @@ use nube_types::{BackupId, Name, ProjectId, TimestampMs};
 
 use super::{Class, Coursework, Purpose};
 use crate::cluster::node::bounded;
-use crate::cluster::{problem, trust};
+use crate::cluster::{operation, problem, trust};
 use crate::compute::instance::sleep::hold;
-use crate::storage::backup;
+use crate::storage::backup::{self, protection};
 use crate::{Instance, Outcome, Refusal, State, resource};
 
 const RETRY_MS: u64 = 10_000;
@@ -279,19 +279,26 @@ fn attempt_server(state: &mut State, project: ProjectId, name: &str) {
     }
 }
 
+fn is_being_backed_up(state: &State, server: &Instance) -> bool {
+    let disk = protection::root_disk(state, server.id);
+    operation::running(state).any(|running| running.disk == disk && running.as_backup().is_some())
+}
+
 /// Plans the next attempt, unless the time for attempts is over.
 fn retry_or_give_up(state: &mut State, project: ProjectId, name: &str, problem: &str) {
     let coursework = state.coursework.get(&project);
     let Some((since, _)) = coursework.and_then(|coursework| coursework.waiting(name)) else {
         return;
     };
-    let host =
-        super::server_named(state, project, name).and_then(|server| state.nodes.get(&server.node));
+    let server = super::server_named(state, project, name);
+    let host = server.and_then(|server| state.nodes.get(&server.node));
     let waited_ms = state.time.since_ms(since);
     let has_tried_enough = host.is_some_and(|host| {
         host.reachable && state.time.since_ms(since.max(host.reachable_since)) > RETRY_WINDOW_MS
     });
-    if has_tried_enough || waited_ms > HOST_WAIT_MS {
+    // A student's own backup of the disk only delays that of the class.
+    let is_delayed = server.is_some_and(|server| is_being_backed_up(state, server));
+    if (has_tried_enough && !is_delayed) || waited_ms > HOST_WAIT_MS {
         return give_up(state, project, name, problem);
     }
 

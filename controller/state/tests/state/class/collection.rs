@@ -5,6 +5,8 @@ use nube_state::identity::child::UpdateChild;
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::class::collection::Submission;
 use nube_state::identity::class::{ClassEdit, Coursework};
+use nube_state::storage::backup::Origin;
+use nube_state::storage::backup::job::Files;
 use nube_state::{Command, Quota};
 
 use super::{DAY_MS, HOUR_MS, change, collect, collection, term};
@@ -67,10 +69,50 @@ fn work_is_collected_after_the_end_and_without_quota() {
     })));
     cloud.lead(MINUTE_MS);
     cloud.settle();
-    let (_, own_backup) = cloud.backup_command(nube_state::storage::backup::Origin::Instance(VM));
+    let (_, own_backup) = cloud.backup_command(Origin::Instance(VM));
     cloud.cluster.refused(own_backup);
 
     cloud.done(collect(1, 0));
+    let backup = cloud.finish_backup();
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+}
+
+fn with_size(mib: u64) -> impl Fn(&mut Files) {
+    move |files: &mut Files| files.new_packs[0].size_bytes = mib << 20
+}
+
+#[test]
+fn only_the_class_can_release_enough_backups_to_delay_a_collection() {
+    let mut cloud = term();
+    for _ in 0..5 {
+        let own = cloud.back_up_with(Origin::Instance(VM), with_size(QUOTA.disk_mib * 45 / 100));
+        cloud.done(Command::DeleteBackup(PROJECT, own));
+    }
+    let (_, own_backup) = cloud.backup_command(Origin::Instance(VM));
+    cloud.refuses(own_backup, "await removal");
+
+    cloud.done(collect(1, 0));
+    let running = cloud.running_backup().expect("a backup runs");
+    let backup = cloud.store(running, with_size(QUOTA.disk_mib * 25));
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+
+    cloud.lead(1_000);
+    cloud.done(change(ClassEdit::DeleteCollection(1)));
+    cloud.done(collect(1, 0));
+    assert!(is_waiting(&cloud) && cloud.running_backup().is_none());
+}
+
+#[test]
+fn a_student_s_slow_backup_is_waited_for() {
+    let mut cloud = term();
+    let (_, own_backup) = cloud.backup_command(Origin::Instance(VM));
+    cloud.done(own_backup);
+    cloud.done(collect(1, 0));
+    cloud.lead(11 * MINUTE_MS);
+    assert!(is_waiting(&cloud));
+
+    cloud.finish_backup();
+    cloud.lead(MINUTE_MS);
     let backup = cloud.finish_backup();
     assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
 }

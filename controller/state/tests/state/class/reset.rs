@@ -158,6 +158,17 @@ fn an_undo_whose_host_falls_silent_is_reported_as_failed() {
 }
 
 #[test]
+fn a_student_s_operations_prevent_neither_a_reset_nor_its_undo() {
+    let mut cloud = term();
+    cloud.use_up_operations();
+    let term_work = reset(&mut cloud);
+    cloud.done(to_backup(term_work));
+    let since_reset = cloud.finish_backup();
+    cloud.finish_restore(VM, HOME);
+    assert_eq!(previous_disk(&cloud), Some(since_reset));
+}
+
+#[test]
 fn delete_protection_outlasts_a_reset_and_its_undo() {
     let mut cloud = term();
     cloud.done(fixture::settings::update(VM, |update| {

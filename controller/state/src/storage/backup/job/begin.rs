@@ -134,7 +134,7 @@ pub(in crate::storage::backup) fn start_as(
     Ok(Outcome::Made(id.0))
 }
 
-/// Starts a backup of one disk that ignores the project's budget and quota.
+/// Starts a backup of one disk that ignores the project's budget, quota and running operations.
 pub(crate) fn start_for_class(
     state: &mut State,
     command: &StartBackup,
@@ -233,9 +233,13 @@ fn plan(
     if purpose.is_none() {
         budget::admit(state, project)?;
         check_quota_left(state, project, origin)?;
+        released::check(state, project, released::Files::Backups)?;
+        operation::check_new(state, project, id)?;
+    } else {
+        // The class's operations need no limit of their own, because each server has at most one.
+        released::check_for_class(state, project)?;
+        resource::check_id::<Operation>(state, &id)?;
     }
-    released::check(state, project, released::Files::Backups)?;
-    operation::check_new(state, project, id)?;
     if usage::newest(state, BackupId(id.0).into()).is_some() {
         return Err(Refusal::IdTaken(id.to_string()));
     }
@@ -251,7 +255,9 @@ fn plan(
         let kind = Kind::Backup;
         return Err(Refusal::NameTaken { kind, name });
     }
-    let count = backup::of_project(state, project).count() + planned.len();
+    let counted =
+        backup::of_project(state, project).filter(|backup| backup.is_of_class == purpose.is_some());
+    let count = counted.count() + planned.len();
     resource::check_room("backups in a project", count, BACKUPS_PER_PROJECT_MAX)?;
     let work = Work::Backup(BackupJob {
         name,
