@@ -108,9 +108,14 @@ pub fn is_under_way(state: &State, project: ProjectId) -> bool {
 
 /// Returns whether the server's root disk may hold anything that a student has written.
 pub(super) fn has_data(state: &State, server: &Instance) -> bool {
-    // An older agent does not report which disks it has.
+    // An older agent does not report which disks it has. An upgraded one has reported them all
+    // only when its host gets the first mark.
+    let has_reported_disks = state
+        .nodes
+        .get(&server.node)
+        .is_some_and(|host| host.can(Ability::ProvesData) && host.confirmed_mark().is_some());
     server.own_disk == Some(OwnDisk::Made)
-        || (server.own_disk.is_none() && !state.host_can(server.node, Ability::ProvesData))
+        || (server.own_disk.is_none() && !has_reported_disks)
         || server.pending_backup().is_some()
         || volume::root_of(state, server.id).is_some()
 }

@@ -1,10 +1,11 @@
 //! A reset keeps the previous disk, and can be undone.
 
-use nube_state::Command;
 use nube_state::command::PowerAction;
 use nube_state::identity::class::collection::Submission;
 use nube_state::identity::class::reset::{self, Replacement};
+use nube_state::{Command, HostFailurePolicy};
 use nube_types::BackupId;
+use nube_types::ability::Abilities;
 
 use super::{DAY_MS, term};
 use crate::fixture::{self, IMAGE, PROJECT};
@@ -52,6 +53,23 @@ fn a_disk_is_replaced_only_after_its_backup() {
     assert_ne!(cloud.instance(VM).epoch, epoch);
     assert_eq!(previous_disk(&cloud), Some(backup));
     assert_eq!(cloud.due_handout(), Some(1));
+}
+
+#[test]
+fn a_disk_that_an_upgraded_agent_has_not_reported_yet_is_kept() {
+    let mut cloud = Cloud::in_class();
+    cloud.launch(VM, HOME, HostFailurePolicy::Keep);
+    cloud.done(fixture::action(VM, PowerAction::Stop, false));
+    cloud.settle();
+    cloud.done(fixture::raise_version(4));
+    let mut facts = cloud.host(HOME).facts.clone();
+    facts.abilities = Some(Abilities::all());
+    cloud.done(Command::RegisterNode(facts));
+    assert_eq!(cloud.instance(VM).own_disk, None);
+
+    cloud.done(to_template());
+    let backup = cloud.finish_backup();
+    assert_eq!(previous_disk(&cloud), Some(backup));
 }
 
 #[test]
