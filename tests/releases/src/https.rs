@@ -1,4 +1,4 @@
-//! Requests to the first controller's HTTPS listener, with curl.
+//! Requests to the first controller's HTTPS listener and to published names, with curl.
 
 use std::process::Command;
 
@@ -17,11 +17,17 @@ pub struct Answer {
 
 /// `options` are curl's.
 pub fn request(cluster: &Cluster, path: &str, options: &[&str]) -> Result<Answer> {
+    let ca = cluster.dir().join("pki/ca.pem").display().to_string();
+    let options = [["--cacert", ca.as_str()].as_slice(), options].concat();
+    fetch(&format!("{ORIGIN}{path}"), &options)
+}
+
+/// Like [`request`], for a whole URL and without the cluster's CA.
+pub fn fetch(url: &str, options: &[&str]) -> Result<Answer> {
     let mut curl = Command::new("curl");
     curl.args(["--disable", "--silent", "--show-error", "--noproxy", "*"]);
     curl.args(["--max-time", "60", "--write-out", "\n%{http_code}"]);
-    curl.arg("--cacert").arg(cluster.dir().join("pki/ca.pem"));
-    let output = run(curl.args(options).arg(format!("{ORIGIN}{path}")))?.ok()?;
+    let output = run(curl.args(options).arg(url))?.ok()?;
     let (body, status) = output.rsplit_once('\n').context("curl printed no status")?;
     Ok(Answer {
         status: status.parse()?,

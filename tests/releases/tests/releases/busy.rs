@@ -3,6 +3,7 @@
 
 mod networks;
 mod roll;
+mod term;
 
 use std::fs;
 

@@ -219,8 +219,8 @@ pub fn upgrade_while_running(cluster: &mut Cluster, release: &Release<'_>) -> Re
         .try_for_each(|id| cluster.ssh(id, "true").map(drop))
 }
 
-/// Upgrades a cluster of 0.3.0 with `cluster roll`. No guest may restart.
-pub fn upgrade_by_roll(cluster: &mut Cluster) -> Result<()> {
+/// Upgrades a cluster of 0.3.0 or later with `cluster roll`. No guest may restart.
+pub fn upgrade_by_roll(cluster: &mut Cluster, old_version: u64) -> Result<()> {
     let before = guest_processes(cluster)?;
     cluster.programs = Programs::current()?;
     // The controllers of a local cluster share one machine, which is named by its address.
@@ -236,7 +236,7 @@ pub fn upgrade_by_roll(cluster: &mut Cluster) -> Result<()> {
     );
     fs::write(cluster.home().join("restart"), restart)?;
     cluster.ctl("cluster roll --nube-only -- sh -e restart {}")?;
-    wait_for_version_above(cluster, 2)?;
+    wait_for_version_above(cluster, old_version)?;
     let mut after = guest_processes(cluster)?;
     // A sleeping container wakes briefly when its agent restarts.
     after.retain(|id, _| before.contains_key(id));

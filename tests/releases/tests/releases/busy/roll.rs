@@ -2,11 +2,10 @@
 //! old guests and backups.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
-use nube_harness::{eventually, guest_of, run, shim_of};
+use nube_harness::{eventually, guest_of, shim_of};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::programs::Programs;
 use nube_release_tests::{https, invoiced, person};
@@ -30,11 +29,11 @@ fn a_busy_cluster_of_7a281577_is_upgraded_by_a_roll() -> Result<()> {
         add_site_and_people(cluster)?;
         let boots = add_sleepers(cluster)?;
         let issued = invoice_files(cluster)?;
-        upgrade_by_roll(cluster)?;
+        upgrade_by_roll(cluster, 2)?;
 
         person::assert_password_works(cluster)?;
         an_old_key_calls_the_json_api(cluster).context("JSON")?;
-        the_old_site_gets_names(cluster).context("names")?;
+        publish_site(cluster).context("names")?;
         sleepers_continue(cluster, &old, &boots).context("sleep")?;
         an_old_vm_is_backed_up_and_restored(cluster).context("backups")?;
         steps(
@@ -55,7 +54,7 @@ fn a_busy_cluster_of_7a281577_is_upgraded_by_a_roll() -> Result<()> {
     isolated(|| Cluster::new(old.clone())?.check(test))
 }
 
-fn add_site_and_people(cluster: &Cluster) -> Result<()> {
+pub fn add_site_and_people(cluster: &Cluster) -> Result<()> {
     for name in WEB_SERVERS {
         let page = "mkdir -p /var/tmp/www && echo welcome >/var/tmp/www/index.html";
         let server = "httpd -p 8080 -h /var/tmp/www </dev/null >/dev/null 2>&1";
@@ -77,7 +76,7 @@ fn add_site_and_people(cluster: &Cluster) -> Result<()> {
 }
 
 /// Returns what identifies the boot of each sleeper.
-fn add_sleepers(cluster: &Cluster) -> Result<Vec<String>> {
+pub fn add_sleepers(cluster: &Cluster) -> Result<Vec<String>> {
     let mut boots = Vec::new();
     for (name, image) in SLEEPERS.into_iter().zip(["micro", "micro-container"]) {
         cluster.ctl(&format!("launch {image} --name {name}"))?;
@@ -87,23 +86,24 @@ fn add_sleepers(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(boots)
 }
 
-fn sleepers_continue(cluster: &Cluster, old: &Programs, boots: &[String]) -> Result<()> {
+pub fn sleepers_continue(cluster: &Cluster, old: &Programs, boots: &[String]) -> Result<()> {
     for (name, boot) in SLEEPERS.into_iter().zip(boots) {
         eventually(&format!("{name} sleeps"), PATIENCE, || {
             let shown = cluster.json(&format!("show {name}"))?;
             ensure!(shown["sleep"]["asleep"] == true, "{shown}");
             Ok(())
         })?;
-        assert_eq!(
-            &ctl_of(cluster, old, &format!("ssh {name} -- {BOOT}"))?,
-            boot
+        let woken = ctl_of(cluster, old, &format!("ssh {name} -- {BOOT}"))?;
+        ensure!(
+            woken == *boot,
+            "{name} had the boot {boot}, and has {woken}"
         );
         cluster.ctl(&format!("delete {name} --wait"))?;
     }
     Ok(())
 }
 
-fn an_old_key_calls_the_json_api(cluster: &Cluster) -> Result<()> {
+pub fn an_old_key_calls_the_json_api(cluster: &Cluster) -> Result<()> {
     let key = fs::read_to_string(cluster.home().join("robot.token"))?;
     let options = ["--oauth2-bearer", key.trim(), "--json", "{}"];
     let answer = https::request(cluster, "/nube.v1.InstanceService/ListInstances", &options)?;
@@ -111,7 +111,8 @@ fn an_old_key_calls_the_json_api(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn the_old_site_gets_names(cluster: &Cluster) -> Result<()> {
+/// Publishes each web server and their load balancer.
+pub fn publish_site(cluster: &Cluster) -> Result<()> {
     // `up` gives a trial cluster its domain once the cluster version allows it.
     steps(
         cluster,
@@ -121,15 +122,18 @@ fn the_old_site_gets_names(cluster: &Cluster) -> Result<()> {
     )?;
     for target in ["vm-2 8080", "box-2 8080", "front 80"] {
         let url = cluster.ctl(&format!("publish {target}"))?;
-        eventually(&format!("{url} serves the page"), PATIENCE, || {
-            let mut curl = Command::new("curl");
-            curl.args(["--disable", "--silent", "--show-error", "--noproxy", "*"]);
-            let page = run(curl.args(["--max-time", "10", url.trim()]))?.ok()?;
-            ensure!(page == "welcome\n", "{page}");
-            Ok(())
-        })?;
+        await_page(url.trim(), &[])?;
     }
     Ok(())
+}
+
+/// `options` are curl's.
+pub fn await_page(url: &str, options: &[&str]) -> Result<()> {
+    eventually(&format!("{url} serves the page"), PATIENCE, || {
+        let https::Answer { status, body } = https::fetch(url, options)?;
+        ensure!(body == "welcome\n", "{status}: {body}");
+        Ok(())
+    })
 }
 
 /// The release has started this VM's QEMU, without a record of changed blocks.
