@@ -480,7 +480,7 @@ commands! {
         => child::seat::reseat, After child::seat::note_reseat;
     /// `None` removes the timetable.
     211 since 4 SetTimetable { 0 owner: timetable::Owner, 1 plan: Option<(timetable::Week, timetable::Period)> }
-        => timetable::set, After timetable::note;
+        => timetable::set, Before timetable::note;
     212 since 4 AdvanceTimetable { 0 owner: timetable::Owner, 1 after: nube_types::TimestampMs, 2 next: timetable::Period }
         => timetable::advance;
     213 since 4 ChangeSegment { 0 project: ProjectId, 1 id: SegmentId, 2 c: segment::Change }

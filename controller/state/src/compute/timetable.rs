@@ -402,6 +402,13 @@ fn apply_period(state: &mut State, instance: &Instance, period: Period) -> Resul
 }
 
 pub(crate) fn note(state: &State, owner: Owner, plan: Option<(Week, Period)>) -> Note {
+    if let (Owner::Class(parent, name), Some((week, period))) = (&owner, &plan)
+        && period.is_open
+        && get(state, &owner).is_some_and(|old| old.week == *week && old.period != *period)
+    {
+        let detail = format!("{name}: until {}", nube_billing::rfc3339(period.until));
+        return account::note("class.open", state, *parent).detail(detail);
+    }
     let change = plan.map_or("removed".to_owned(), |(week, _)| {
         format!("{} a week in {}", week.lessons.len(), week.zone)
     });

@@ -29,6 +29,18 @@ fn a_lesson_is_billed_to_its_end_even_if_the_leader_is_late() {
 }
 
 #[test]
+fn an_extra_lesson_is_not_audited_as_new_hours() {
+    let mut cloud = term();
+    let commands = [set_hours(false, DAY_MS), set_hours(true, HOUR_MS)];
+    for (command, number) in commands.into_iter().zip(1..) {
+        let request = fixture::request(number, 1);
+        cloud.cluster.apply(Some(request), command);
+    }
+    assert_eq!(cloud.events("class.hours"), ["linux: 1 a week in UTC"]);
+    assert_eq!(cloud.events("class.open").len(), 1);
+}
+
+#[test]
 fn nothing_runs_between_binding_lessons_and_everything_starts_for_the_next() {
     let late = InstanceId(91);
     let mut cloud = term();
