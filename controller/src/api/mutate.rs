@@ -16,7 +16,7 @@ use std::ops::Deref;
 use futures::future::BoxFuture;
 use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON, Mutation};
 use nube_state::{AccessRole, Command, Outcome, Request as StateRequest, Resource, State, request};
-use nube_types::{Labels, ProjectId, RequestId};
+use nube_types::{Labels, ProjectId, RequestId, TimestampMs};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
@@ -81,6 +81,23 @@ impl<T> Change<T> {
             },
             review: |_, _| {},
         }
+    }
+
+    /// An intermediate step that a retry must not repeat. Its id follows from this change's and `name`.
+    pub fn step(&self, name: &str) -> Change<()> {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.request.id.0);
+        hasher.update(name.as_bytes());
+        let mut step = self.aside();
+        hasher.finalize_xof().fill(&mut step.request.id.0);
+        step
+    }
+
+    /// Returns when an earlier attempt has committed this change, if one has.
+    pub fn committed_at(&self, state: &State) -> Option<TimestampMs> {
+        let key = (self.request.project, self.request.id);
+        let remembered = state.requests.get(&key)?;
+        (remembered.request == self.request).then_some(remembered.at)
     }
 
     /// Adds labels for the result, as a field with the option `labels_of` does.

@@ -22,6 +22,8 @@ use crate::wire::status;
 
 /// The name of the instance that each seat of a class gets.
 pub const INSTANCE_NAME: &str = "server";
+/// The name of the [step](Change::step) that launches the servers that a reset finds missing.
+const LAUNCH_STEP: &str = "launch";
 
 /// Starts or stops all of a child's instances, or puts them to sleep. A reset rebuilds only the
 /// class's servers, and launches those that the child lacks.
@@ -42,7 +44,7 @@ pub async fn run(
         Vec::from_iter(instances.iter().copied().filter_map(command))
     };
     let mut lacks_servers = false;
-    let commands = match change.action() {
+    let mut commands = match change.action() {
         ChildAction::Start => {
             for_each(|instance| (!instance.is_aside()).then(|| power(instance, PowerAction::Start)))
         }
@@ -73,25 +75,71 @@ pub async fn run(
             ));
         }
     };
+    resume(&state, change, &mut commands);
     rehearse(&state, permit, &commands)?;
     if lacks_servers {
         let place = (child.project, seat(child)?);
         if commands.is_empty() {
             return launch(context, permit, change, place, Start::Now).await;
         }
-        launch(context, permit, &change.aside(), place, Start::Now).await?;
+        let step = change.step(LAUNCH_STEP);
+        launch(context, permit, &step, place, Start::Now).await?;
     }
     change.end_dry_run()?;
-    // The last command carries the request's id, so that a retry resets nothing twice.
+    commit(context, permit, change, &commands).await
+}
+
+/// Commits the commands in order. The last carries the request's id, which marks the request as done.
+async fn commit(
+    context: &Context,
+    permit: &Permit,
+    change: &Change<v1::ControlChildRequest>,
+    commands: &[Command],
+) -> Result<(), Status> {
     let Some((last, earlier)) = commands.split_last() else {
         return Ok(());
     };
     for command in earlier {
-        mutate(context, &change.aside(), permit, |_| Ok(command.clone())).await?;
+        let step = step_name(command).map_or_else(|| change.aside(), |name| change.step(&name));
+        mutate(context, &step, permit, |_| Ok(command.clone())).await?;
     }
     mutate(context, change, permit, |_| Ok(last.clone()))
         .await
         .map(drop)
+}
+
+/// Names the [step](Change::step) of a command that replaces disks. The others are safe to repeat.
+fn step_name(command: &Command) -> Option<String> {
+    match command {
+        Command::ResetSeat(_, _, server) => server.map(|id| id.to_string()),
+        Command::ChangeLab(edit) if matches!(edit.change, LabEdit::Up(_)) => {
+            Some("discard".to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Leaves out what an earlier attempt of this request has done. The reset has then begun with that
+/// attempt, so that an undo covers all of it.
+fn resume(state: &State, change: &Change<v1::ControlChildRequest>, commands: &mut Vec<Command>) {
+    let launched_at = change.step(LAUNCH_STEP).committed_at(state);
+    let done_at = |command: &Command| change.step(&step_name(command)?).committed_at(state);
+    let Some(first_step_at) = commands.iter().filter_map(done_at).chain(launched_at).min() else {
+        return;
+    };
+    let resets_new_server = |command: &Command| match command {
+        Command::ResetSeat(_, _, Some(id)) => state
+            .instances
+            .get(id)
+            .is_some_and(|server| Some(server.created_at) == launched_at),
+        _ => false,
+    };
+    commands.retain(|command| done_at(command).is_none() && !resets_new_server(command));
+    if let Some(Command::ChangeLab(last)) = commands.last_mut()
+        && let LabEdit::EndReset { begun_at, .. } = &mut last.change
+    {
+        *begun_at = first_step_at;
+    }
 }
 
 /// Refuses unless all commands would be accepted, so that none or all of them are proposed.

@@ -552,7 +552,7 @@ const CALLS: &[(&str, &str)] = &[
     ),
 ];
 
-/// These have a `request_id` field, but no outcome is stored under it.
+/// These have a `request_id` field, but this test gets no outcome stored under it.
 const NOT_STORED: [&str; 19] = [
     // These refuse every access key.
     "RotationService/FinishCaRotation",
@@ -562,7 +562,7 @@ const NOT_STORED: [&str; 19] = [
     "ChildService/ApplyClass",
     // It stores one only for a child with instances.
     "ChildService/ControlChild",
-    // These need a class, which the suite `identity` has.
+    // These need a class, so the suite `identity` repeats them.
     "ChildService/SetClassTemplate",
     "ClassService/AddAssistant",
     "ClassService/Collect",

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use nube_harness::Cloud;
 use serde_json::Value;
 
 use super::school::{self, User};
@@ -124,5 +125,53 @@ fn a_student_who_grows_a_server_gains_no_quota_at_a_reset() -> Result<()> {
     ))?;
     ann.refused("lab reset lab --yes --no-wait", EXHAUSTED, "quota")?;
     assert_eq!(ann.json("project show")?["quota"], quota);
+    Ok(())
+}
+
+/// Crashes the controller after the command's first step, and sends the same request again.
+fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<()> {
+    let line = format!("{line} --request-id {}", uuid::Uuid::new_v4());
+    let await_host =
+        || User::operator(cloud).await_output("node list -o json", "NODE_STATE_READY", 1);
+    cloud.process("controller-1")?.kill()?;
+    cloud.start_to_crash("request-committed@1")?;
+    await_host()?;
+    let armed = cloud.process("controller-1")?;
+
+    let mut first = teacher.command(&line)?.spawn()?;
+    let crashed = cloud.until("the controller has crashed", || {
+        ensure!(!armed.is_alive(), "no step has reached it");
+        Ok(())
+    });
+    first.kill()?;
+    first.wait()?;
+    crashed?;
+    cloud.start()?;
+    await_host()?;
+    teacher.run(&line).map(drop)
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn the_retry_of_an_interrupted_reset_resets_each_server_once() -> Result<()> {
+    let cloud = school::up()?;
+    await_version(&cloud, 4)?;
+    let teacher = User::teacher(&cloud)?;
+    teacher.ok(&(up_command(&cloud, "pair", PAIR)? + " --without-servers"))?;
+    write_roster(&cloud, ANN)?;
+    teacher.ok(CREATE)?;
+    teacher.await_output(SHOW, "2 running", 1)?;
+    let ann = User::student(&cloud, "ann")?;
+
+    // A simulated host makes no backups, so this reset only begins one for each server.
+    retry_after_a_crash(&cloud, &teacher, "class reset os --yes")?;
+    assert_eq!(school::count_events(&cloud, "child.reset")?, 2);
+    assert_eq!(school::count_events(&cloud, "lab.reset")?, 1);
+
+    let epoch = number(&router(&ann)?["placement_epoch"])?;
+    retry_after_a_crash(&cloud, &teacher, "class reset os --discard --yes")?;
+    assert_eq!(number(&router(&ann)?["placement_epoch"])?, epoch + 1);
+    // Its two steps replace the disks and end the reset.
+    assert_eq!(school::count_events(&cloud, "lab.reset")?, 3);
     Ok(())
 }

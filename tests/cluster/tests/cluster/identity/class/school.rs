@@ -40,6 +40,13 @@ pub fn up() -> Result<Cloud> {
     Ok(cloud)
 }
 
+/// Counts the recent events with this action, in all projects.
+pub fn count_events(cloud: &Cloud, action: &str) -> Result<usize> {
+    let listed = User::operator(cloud).json("events --all-projects --last 500")?;
+    let actions = crate::changes::column(&listed["events"], "action").into_iter();
+    Ok(actions.filter(|other| *other == action).count())
+}
+
 impl<'a> User<'a> {
     pub fn operator(cloud: &'a Cloud) -> Self {
         Self {

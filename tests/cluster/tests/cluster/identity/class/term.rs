@@ -1,7 +1,7 @@
 //! Assistants, and changes of the roster during a term.
 
 use anyhow::{Context, Result};
-use nube_harness::Cloud;
+use nube_harness::{Cloud, shell};
 
 use super::school::{self, User};
 use super::{ANN, BO, CREATE, CY, FORBIDDEN, NOT_FOUND, SHOW, write_roster};
@@ -156,6 +156,41 @@ fn a_student_s_events_show_their_own_address_and_not_the_teacher_s() -> Result<(
             .as_str()
             .unwrap_or_default();
         assert_eq!(!source.is_empty(), has_source, "{listed:#}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite identity"]
+fn a_repeated_request_changes_a_class_once() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    // A duration would give each attempt another time.
+    let date = |days: u32| shell(&format!("date -d '{days} days' +%F"));
+    let (first, second) = (date(3)?, date(4)?);
+    let collect = format!("collect os work --name first --at {first}");
+    let exam = format!("exam os --from {first} --until {second}");
+    let open = format!("open os --until {first}");
+    for (line, action) in [
+        ("template os --image micro", "class.template"),
+        ("hand-out os roster.csv", "class.hand_out"),
+        ("withdraw os roster.csv", "class.withdraw"),
+        (collect.as_str(), "class.collect"),
+        (
+            "delete-collection os first --yes",
+            "class.delete_collection",
+        ),
+        (exam.as_str(), "class.exam"),
+        ("hours os Mon 10-12 --zone UTC", "class.hours"),
+        (open.as_str(), "class.open"),
+        ("assistant os tom@example.edu", "class.assistant"),
+        ("assistant os tom@example.edu --remove", "class.assistant"),
+    ] {
+        let before = school::count_events(&cloud, action)?;
+        let line = format!("class {line} --request-id {}", uuid::Uuid::new_v4());
+        teacher.ok(&line)?;
+        teacher.ok(&line)?;
+        assert_eq!(school::count_events(&cloud, action)?, before + 1, "{line}");
     }
     Ok(())
 }
