@@ -86,6 +86,9 @@ pub struct Coursework {
     /// The cables that each replaced disk of a lab's server had.
     #[n(6)]
     pub replaced_cables: BTreeMap<nube_types::BackupId, lab::Server>,
+    /// The server that the student had when the class changed from an image to a lab. It keeps its quota.
+    #[n(7)]
+    pub server_before_lab: Option<InstanceId>,
 }
 
 impl Record for Coursework {
@@ -279,9 +282,19 @@ fn update_coursework(state: &mut State, project: ProjectId, edit: impl FnOnce(&m
             replaced_disks: Vec::new(),
             reset_problem: String::new(),
             replaced_cables: BTreeMap::new(),
+            server_before_lab: None,
         });
     edit(&mut coursework);
     state.coursework.put(coursework);
+}
+
+/// Remembers the one server of a student whose class gets its first lab.
+pub(crate) fn note_first_lab(state: &mut State, project: ProjectId) {
+    if let Some(id) = server(state, project).map(|server| server.id) {
+        update_coursework(state, project, |coursework| {
+            coursework.server_before_lab = Some(id);
+        });
+    }
 }
 
 fn check_folder(folder: &str) -> Result<(), Refusal> {

@@ -10,7 +10,7 @@ use nube_state::identity::child::{self, Child, UpdateChild};
 use nube_state::identity::class::reset::Replacement;
 use nube_state::identity::project::Quota;
 use nube_state::network::segment;
-use nube_state::{Command, Instance, InstanceType, Kind, Project, State};
+use nube_state::{Command, DesiredState, Instance, InstanceType, Kind, Project, State};
 use nube_types::{Name, ProjectId, TimestampMs};
 use tonic::Status;
 
@@ -95,9 +95,11 @@ fn needed(state: &State, child: &Child) -> Result<Quota, Status> {
     }
 
     // A class that had one server for each student keeps those when it gets a lab.
-    let earlier_server = resolve::instance(state, id, super::control::INSTANCE_NAME)
-        .ok()
-        .filter(|server| copy.is_none_or(|copy| server.created_at < copy.created_at));
+    let earlier_server = state
+        .coursework
+        .get(&id)
+        .and_then(|coursework| state.instances.get(&coursework.server_before_lab?))
+        .filter(|server| server.desired != DesiredState::Deleted);
     let earlier_quota = earlier_server.and_then(|server| {
         let size = state
             .instance_types

@@ -9,6 +9,7 @@ use crate::cluster::event::Note;
 use crate::cluster::version;
 use crate::compute::instance_type;
 use crate::compute::lab::{self, Lab};
+use crate::identity::class;
 use crate::storage::snapshot::memory::Memory;
 use crate::table::Record;
 use crate::{Image, InstanceType, Kind, Outcome, Refusal, State, resource};
@@ -116,6 +117,10 @@ pub(crate) fn set(state: &mut State, command: &SetClassTemplate) -> Result<Outco
         return Err(Refusal::invalid("class_name", rule));
     }
     for key in keys {
+        let (_, project) = key;
+        if command.lab.is_some() && lab::of_seat(state, project).is_none() {
+            class::note_first_lab(state, project);
+        }
         state.children.update(&key, |child| {
             if let Some(seat) = &mut child.seat {
                 seat.image = command.image;

@@ -102,6 +102,15 @@ fn a_student_who_swaps_a_server_gains_no_quota_and_holds_nobody_up() -> Result<(
     teacher.ok(CREATE)?;
     teacher.await_output(&format!("{SHOW} {BO}"), "2 running", 1)?;
     assert_eq!(ann.json("project show")?["quota"], quota);
+
+    // This has the name of the server of a class without a lab.
+    ann.ok("delete own --wait")?;
+    ann.ok("lab delete lab --yes")?;
+    ann.await_output("list", "lab-router", 0)?;
+    ann.ok("launch micro --name server --wait running")?;
+    let reset = format!("class reset os {ANN} --discard --yes");
+    teacher.run(&reset)?.refused(EXHAUSTED)?;
+    assert_eq!(ann.json("project show")?["quota"], quota);
     Ok(())
 }
 
