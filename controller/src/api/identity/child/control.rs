@@ -5,6 +5,7 @@ use nube_state::billing::account::suspension;
 use nube_state::command::{ChangeInstance, PowerAction, RebuildInstance};
 use nube_state::compute::instance::sleep;
 use nube_state::compute::lab::change::LabEdit;
+use nube_state::compute::lab::{copy_in, members};
 use nube_state::identity::child::Child;
 use nube_state::identity::child::seat::Seat;
 use nube_state::identity::class::{self, reset::Replacement};
@@ -171,8 +172,7 @@ fn warn_of_deadline(state: &State, project: ProjectId) {
 /// A server that was not reset since then is skipped, so that a whole class can return to one time.
 fn undo_reset(state: &State, project: ProjectId, since_ms: u64) -> Result<Vec<Command>, Status> {
     // A lab's last reset may have left some of its servers alone.
-    let last_of_lab =
-        nube_state::compute::lab::copy_in(state, project).and_then(|copy| copy.reset_at);
+    let last_of_lab = copy_in(state, project).and_then(|copy| copy.reset_at);
     let since = Some(TimestampMs(since_ms))
         .filter(|_| since_ms > 0)
         .or(last_of_lab);
@@ -267,7 +267,7 @@ fn reset(
             None,
         )]);
     }
-    let mut commands = unprotect(context, state, child.project)?;
+    let mut commands = unprotect(context, state, [server])?;
     commands.push(Command::RebuildInstance(RebuildInstance {
         project: child.project,
         instance: server.id,
@@ -289,7 +289,10 @@ fn reset_lab(
     if keeps_disks {
         commands.extend(lab::resets_keeping_disks(context, state, child)?);
     } else {
-        commands.extend(unprotect(context, state, child)?);
+        let copy = copy_in(state, child).into_iter();
+        let servers = copy.flat_map(|copy| members(state, copy.id));
+        let servers = servers.map(|(_, server)| server);
+        commands.extend(unprotect(context, state, servers)?);
         commands.extend(
             lab::left_over(state, child)
                 .into_iter()
@@ -301,17 +304,20 @@ fn reset_lab(
     Ok(commands)
 }
 
-/// Returns the commands that turn the delete protection of the class's servers off.
-fn unprotect(context: &Context, state: &State, child: ProjectId) -> Result<Vec<Command>, Status> {
-    let servers = class::servers(state, child).into_iter();
-    let protected = servers.filter(|(_, server)| server.protected);
-    let commands = protected.map(|(_, server)| {
+/// Returns the commands that turn the delete protection of these servers off.
+fn unprotect<'a>(
+    context: &Context,
+    state: &State,
+    servers: impl IntoIterator<Item = &'a Instance>,
+) -> Result<Vec<Command>, Status> {
+    let protected = servers.into_iter().filter(|server| server.protected);
+    let commands = protected.map(|server| {
         let request = v1::UpdateInstanceRequest {
             instance: server.id.to_string(),
             delete_protection: Some(false),
             ..Default::default()
         };
-        update::command(context, state, child, &request)
+        update::command(context, state, server.project, &request)
     });
     commands.collect()
 }

@@ -137,6 +137,26 @@ fn a_student_who_grows_a_server_gains_no_quota_at_a_reset() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "suite identity"]
+fn the_server_from_before_the_lab_keeps_its_quota_and_its_protection() -> Result<()> {
+    let cloud = school::up()?;
+    await_version(&cloud, 4)?;
+    let teacher = User::teacher(&cloud)?;
+    write_roster(&cloud, ANN)?;
+    teacher.ok(super::CREATE)?;
+    teacher.await_output(SHOW, "running", 1)?;
+    let ann = User::student(&cloud, "ann")?;
+    ann.ok("update server --protect")?;
+
+    teacher.ok(&(up_command(&cloud, "pair", PAIR)? + " --without-servers"))?;
+    teacher.ok("class template os --lab pair")?;
+    teacher.ok("class reset os --discard --yes")?;
+    assert_eq!(ann.json("show server")?["delete_protection"], true);
+    assert_eq!(number(&ann.json("project show")?["quota"]["instances"])?, 3);
+    Ok(())
+}
+
 /// Crashes the controller after the command's first step, and sends the same request again.
 fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<()> {
     let line = format!("{line} --request-id {}", uuid::Uuid::new_v4());
