@@ -39,14 +39,15 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
 }
 
 /// Like [`place`] for a previewed state, which must stay out of the shared index. It takes the host
-/// `near` if that has room.
+/// `near` if that has room which no lesson needs.
 pub fn place_near(
     context: &Context,
     staged: &State,
     validated: &mut ValidatedLaunch,
     near: Option<NodeId>,
 ) -> Placed {
-    validated.node = near;
+    let for_lessons = needed_for_lessons(staged, validated);
+    validated.node = near.filter(|host| !for_lessons.contains(host));
     let hosts = Hosts::default();
     let placed = place_among(context, staged, validated, &mut hosts.at(staged));
     match placed.refusal.is_some() && validated.node.take().is_some() {

@@ -5,6 +5,7 @@ use nube_harness::{Cloud, Cloudctl, Finished, shell};
 
 use super::{EXHAUSTED, Host, SHARED, entries, reserved, up};
 use crate::changes::{column, ctl, json, refused_for, text};
+use crate::compute::lab::up_command;
 
 /// It has room for the three `n1.small` of one class, with their overhead, and for one `n1.micro`.
 const HOST: Host = Host {
@@ -277,6 +278,25 @@ fn a_server_that_keeps_its_memory_goes_to_a_host_that_no_lesson_needs() -> Resul
         "launch micro --type n1.micro --name web --wait running",
     )?;
     assert_eq!(json(cloud, "show web")?["node_name"], "node-2");
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_lab_leaves_its_host_instead_of_taking_the_room_of_a_lesson() -> Result<()> {
+    const ONE_SERVER: &str = "image = 'micro'\ntype = 'n1.micro'\n[servers.first]\n";
+    let hosts = [2_000, 600].map(|memory_mib| Host { memory_mib, ..HOST });
+    let school = School::open(&hosts)?;
+    let cloud = &school.cloud;
+    school.create("school", "os", Some("8-10"))?.ok()?;
+    ctl(cloud, "node drain node-2")?;
+    ctl(cloud, &up_command(cloud, "pair", ONE_SERVER)?)?;
+    ctl(cloud, "node uncordon node-2")?;
+
+    let two_servers = format!("{ONE_SERVER}[servers.second]\n");
+    ctl(cloud, &up_command(cloud, "pair", &two_servers)?)?;
+    assert_eq!(json(cloud, "show pair-first")?["node_name"], "node-1");
+    assert_eq!(json(cloud, "show pair-second")?["node_name"], "node-2");
     Ok(())
 }
 
