@@ -280,7 +280,16 @@ fn takes_room(command: &Command) -> bool {
     }
 }
 
-/// Refuses a client's command that would take a lesson's room.
+/// Returns the project whose instances the command changes. A parent launches in its children.
+fn target_project(command: &Command, caller: ProjectId) -> ProjectId {
+    match command {
+        Command::LaunchInstances(launch) => launch.project,
+        Command::ChangeLab(lab) => lab.project,
+        _ => caller,
+    }
+}
+
+/// Refuses a client's command that would take a lesson's room. `project` is the caller's.
 pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Status> {
     if !takes_room(command) || !(exist(state) || matches!(command, Command::SetTimetable(..))) {
         return Ok(());
@@ -306,7 +315,7 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
             .get(id)
             .is_some_and(|old| before.is_shut_out(state, old))
     };
-    let mut instances = changed.instances_of(project, None);
+    let mut instances = changed.instances_of(target_project(command, project), None);
     match instances
         .find(|instance| after.is_shut_out(&changed, instance) && !was_shut_out(&instance.id))
     {
@@ -321,7 +330,21 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
 
 #[cfg(test)]
 mod test {
+    use nube_state::compute::lab::change::{ChangeLab, LabEdit};
+
     use super::*;
+
+    #[test]
+    fn a_change_that_a_parent_makes_in_a_child_is_checked_in_that_child() {
+        let (parent, child) = (ProjectId(1), ProjectId(2));
+        let in_child = Command::ChangeLab(Box::new(ChangeLab {
+            project: child,
+            id: nube_types::LabId(1),
+            change: LabEdit::Wake,
+        }));
+        assert_eq!(target_project(&in_child, parent), child);
+        assert_eq!(target_project(&Command::ConfirmClock(), parent), parent);
+    }
 
     #[test]
     fn servers_are_packed_host_by_host_within_both_memory_and_vcpus() {
