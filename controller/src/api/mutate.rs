@@ -337,7 +337,32 @@ pub fn mutate<'a, T: Sync>(
     permit: &'a Permit,
     command: impl Fn(&State) -> Result<Command, Status> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Done, Status>> {
+    start_attempt(context, change, permit, None, command)
+}
+
+/// Commits `first` as a [step aside](Change::aside), and then the change. A dry run previews both.
+pub async fn mutate_after<T: Sync>(
+    context: &Context,
+    change: &Change<T>,
+    permit: &Permit,
+    first: Option<Command>,
+    command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
+) -> Result<Done, Status> {
+    if let Some(first) = first.as_ref().filter(|_| !change.is_dry_run()) {
+        mutate(context, &change.aside(), permit, |_| Ok(first.clone())).await?;
+    }
+    start_attempt(context, change, permit, first, command).await
+}
+
+fn start_attempt<'a, T: Sync>(
+    context: &'a Context,
+    change: &'a Change<T>,
+    permit: &'a Permit,
+    previewed_first: Option<Command>,
+    command: impl Fn(&State) -> Result<Command, Status> + Send + Sync + 'a,
+) -> BoxFuture<'a, Result<Done, Status>> {
     let attempt = Attempt {
+        previewed_first,
         context,
         request: change.request,
         options: &change.options,

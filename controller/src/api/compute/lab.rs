@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use self::definition::Source;
 use self::up::Servers;
-use crate::api::mutate::{self, Done, mutate};
+use crate::api::mutate::{self, Done, mutate, mutate_after};
 use crate::api::resolve;
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
@@ -214,16 +214,10 @@ impl LabService for Service {
         let is_of_class = resolve::owned::<Lab>(&state, permit.project, &change.lab)
             .is_ok_and(|lab| lab.own_definition.is_none());
         // If the teacher has enlarged the lab, the student's quota grows with it.
-        if is_of_class
-            && change.action() == v1::LabAction::Reset
-            && let Some(fitting) =
-                crate::api::identity::child::lab::fitting(&state, permit.project)?
-        {
-            mutate(&self.context, &change.aside(), &permit, |_| {
-                Ok(fitting.clone())
-            })
-            .await?;
-        }
+        let fitting = match is_of_class && change.action() == v1::LabAction::Reset {
+            true => crate::api::identity::child::lab::fitting(&state, permit.project)?,
+            false => None,
+        };
         drop(state);
         let command = |state: &State| {
             let lab: &Lab = resolve::owned(state, permit.project, &change.lab)?;
@@ -243,10 +237,8 @@ impl LabService for Service {
                 }
             }
         };
-        show(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate_after(&self.context, &change, &permit, fitting, command).await?;
+        show(&done, &permit)
     }
 
     async fn delete_lab(

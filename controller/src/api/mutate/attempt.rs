@@ -26,6 +26,8 @@ pub(super) struct Attempt<'a> {
     pub request: StateRequest,
     pub options: &'a Options,
     pub permit: &'a Permit,
+    /// A dry run previews this before the command.
+    pub previewed_first: Option<Command>,
     pub command: Box<BuildCommand<'a>>,
     pub add_warnings: Box<AddWarnings<'a>>,
 }
@@ -48,7 +50,11 @@ impl Attempt<'_> {
     /// Proposes the command until it is committed, refused for good, or out of attempts.
     async fn run(&self) -> Result<Done, Status> {
         if self.options.dry_run {
-            let state = self.context.read().await?;
+            let mut state = State::clone(&*self.context.read().await?);
+            if let Some(first) = &self.previewed_first {
+                state = apply::previewed(&state, first)
+                    .map_err(|refusal| status::from_refusal(&refusal))?;
+            }
             return Err(match self.preview(&state)? {
                 Some(after) => status::with_metadata(
                     &dry_run_passed(),

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::control::Start;
 use crate::api::compute::lab::up::{self, Servers};
-use crate::api::mutate::{Change, mutate};
+use crate::api::mutate::{Change, mutate_after};
 use crate::api::{resolve, warning};
 use crate::auth::{Caller, Permit};
 use crate::context::Context;
@@ -193,18 +193,16 @@ pub async fn launch<T: Sync>(
     in_child: &Caller,
     start: Start,
 ) -> Result<(), Status> {
-    let state = context.read().await?;
-    let quota_update = fitting(&state, in_child.project)?;
-    let admission = context.pace.admit(&state, permit.project);
-    drop(state);
-    if let Some(command) = quota_update {
-        mutate(context, &change.aside(), permit, |_| Ok(command.clone())).await?;
-        warning::add("quotas or allowed types were raised to fit the class's lab");
-    }
-
+    let admission = context.pace.admit(&context.views.now(), permit.project);
     let turn = admission.await;
+    let quota_update = fitting(&*context.read().await?, in_child.project)?;
+    let raises_quota = quota_update.is_some();
+
     let name = Name::new(lab::OF_CLASS).expect("a host name");
     let command = |state: &State| {
+        if raises_quota {
+            warning::add("quotas or allowed types were raised to fit the class's lab");
+        }
         if has_own_lab(state, in_child.project) {
             let text =
                 format!("the student has a lab of their own named `{name}`; delete that first");
@@ -213,7 +211,7 @@ pub async fn launch<T: Sync>(
         up::command(context, state, in_child, (&name, None), Servers::Launched)
             .map(|command| start.apply_to(state, in_child.project, command))
     };
-    let done = mutate(context, change, permit, command).await?;
+    let done = mutate_after(context, change, permit, quota_update, command).await?;
     let members = lab::members(&done.state, nube_types::LabId(done.digits()?));
     turn.launched(&Vec::from_iter(members.iter().map(|(_, member)| member.id)));
     Ok(())

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use nube_harness::Cloud;
+use nube_cluster_tests::api::Api;
+use nube_harness::{Cloud, Cloudctl};
+use nube_proto::v1;
+use nube_proto::v1::lab_service_client::LabServiceClient;
 use serde_json::Value;
 
 use super::school::{self, User};
@@ -133,6 +136,22 @@ fn a_student_who_grows_a_server_gains_no_quota_at_a_reset() -> Result<()> {
         number(&quota["disk_mib"])?
     ))?;
     ann.refused("lab reset lab --yes --no-wait", EXHAUSTED, "quota")?;
+
+    // A dry run goes on after the step that would raise the quota for a larger lab.
+    let larger = format!("{PAIR}{THIRD_SERVER}");
+    teacher.ok(&(up_command(&cloud, "pair", &larger)? + " --without-servers"))?;
+    let api = Api::operator(&cloud)?.in_project("school.os-ann");
+    let request = api.request(v1::ControlLabRequest {
+        request_id: nube_proto::rpc::DRY_RUN_ID.to_owned(),
+        lab: "lab".to_owned(),
+        action: v1::LabAction::Reset.into(),
+    })?;
+    let answer = tokio::runtime::Runtime::new()?.block_on(async {
+        let mut labs = LabServiceClient::new(api.connect(0).await?);
+        anyhow::Ok(labs.control_lab(request).await)
+    })?;
+    let refusal = answer.expect_err("a dry run ends with a status");
+    assert_eq!(refusal.code(), tonic::Code::ResourceExhausted, "{refusal}");
     assert_eq!(ann.json("project show")?["quota"], quota);
     Ok(())
 }
