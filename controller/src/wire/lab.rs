@@ -15,7 +15,8 @@ use nube_proto::v1::LabFile;
 use nube_state::compute::lab::{self, Link};
 use nube_state::network::segment::wiring::Naming;
 use nube_types::limits::{
-    INTERFACES_PER_INSTANCE_MAX, INTERFACES_PER_SEGMENT_MAX, SERVERS_PER_LAB_MAX,
+    INTERFACES_PER_INSTANCE_MAX, INTERFACES_PER_SEGMENT_MAX, LAB_SOURCE_BYTES_MAX,
+    SERVERS_PER_LAB_MAX,
 };
 use nube_types::{Mib, Name, text};
 
@@ -44,6 +45,22 @@ pub struct Machine {
     pub files: BTreeMap<String, File>,
     /// The start script with its `#!` line. It is empty if the machine has none.
     pub start: String,
+}
+
+impl Machine {
+    /// Returns the size of its parts that have no limit of their own.
+    fn bytes(&self) -> usize {
+        let (ImageChoice::Named(image) | ImageChoice::OfKathara(image)) = &self.image.0;
+        let type_bytes = match &self.size.0 {
+            Size::Type(name) => name.len(),
+            Size::AtLeast { .. } => 0,
+        };
+        let files = self.files.iter();
+        let file_bytes: usize = files
+            .map(|(path, file)| path.len() + file.content.len())
+            .sum();
+        image.len() + type_bytes + file_bytes + self.start.len()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,12 +151,6 @@ fn check(machines: &[Machine]) -> Result<(), String> {
             );
             return Err(machine.place.has(problem));
         }
-        if let Some((_, place)) = machine.links.get(INTERFACES_PER_INSTANCE_MAX) {
-            return Err(place.has(format!(
-                "`{}` has more than {INTERFACES_PER_INSTANCE_MAX} interfaces; remove some",
-                machine.name
-            )));
-        }
         for (link, place) in &machine.links {
             let count = interfaces_on.entry(&link.segment).or_default();
             *count += 1;
@@ -182,6 +193,32 @@ fn check_count(count: usize, place: &Place) -> Result<(), String> {
             "a lab has at most {SERVERS_PER_LAB_MAX} machines; split it into several labs"
         ))),
     }
+}
+
+/// Refuses one more interface than a machine may have. The parsers call it as they read, because each
+/// interface copies its place and a device's sysctls.
+fn check_interface_count(count: usize, machine: &str) -> Result<(), String> {
+    match count < INTERFACES_PER_INSTANCE_MAX {
+        true => Ok(()),
+        false => Err(format!(
+            "{} has more than {INTERFACES_PER_INSTANCE_MAX} interfaces; remove some",
+            quoted(machine)
+        )),
+    }
+}
+
+/// Adds a machine, unless the machines would then be larger than a lab's source may be. Each has its
+/// own copy of what they share.
+fn add_machine(machines: &mut Vec<Machine>, machine: Machine) -> Result<(), String> {
+    let bytes: usize = machines.iter().chain([&machine]).map(Machine::bytes).sum();
+    if bytes > LAB_SOURCE_BYTES_MAX {
+        return Err(machine.place.has(format!(
+            "the machines take more than {} MiB with their copies of what they share; put large files into an image",
+            LAB_SOURCE_BYTES_MAX >> 20
+        )));
+    }
+    machines.push(machine);
+    Ok(())
 }
 
 fn decode(path: &str, file: &File) -> Result<String, String> {

@@ -9,7 +9,7 @@ use nube_state::network::segment::wiring::Naming;
 use self::conf::Device;
 use super::files::Folder;
 use super::script::shell_word;
-use super::{Description, File, ImageChoice, Machine, Place, Size, decode};
+use super::{Description, File, ImageChoice, Machine, Place, Size, add_machine, decode};
 
 pub(super) const CONF: &str = "lab.conf";
 /// The start script and the folder of this name are for all devices.
@@ -70,7 +70,7 @@ pub(super) fn parse(folder: &Folder) -> Result<Description, String> {
     }
 
     for device in devices {
-        description.machines.push(machine(folder, device)?);
+        add_machine(&mut description.machines, machine(folder, device)?)?;
     }
     Ok(description)
 }

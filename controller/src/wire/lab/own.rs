@@ -85,7 +85,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Description, String> {
     let mut machines = Vec::new();
     for (name, server) in servers {
         super::check_count(machines.len(), &source.place(name))?;
-        machines.push(machine(&source, &lab, name, server)?);
+        super::add_machine(&mut machines, machine(&source, &lab, name, server)?)?;
     }
     let idle_sleep_s = lab
         .sleep_after
@@ -156,6 +156,8 @@ fn machine(
     let mut links = Vec::new();
     for interface in &server.interfaces {
         let place = source.place(interface);
+        super::check_interface_count(links.len(), name.get_ref())
+            .map_err(|problem| place.has(problem))?;
         links.push((
             super::link(interface.as_ref()).map_err(|problem| place.has(problem))?,
             place,

@@ -323,6 +323,26 @@ fn a_refused_file_of_a_kathara_folder_is_named() {
 }
 
 #[test]
+fn a_small_lab_is_refused_before_its_copies_take_much_memory() {
+    // The last line is malformed, so the error shows that the parser has stopped before it.
+    let conf = lines(9, |number| format!("pc[{number}]=lan")) + "pc[";
+    let toml = format!("[servers.pc]\ninterfaces = [{}'a b']", "'lan',".repeat(9));
+    for (path, text, line) in [("lab.conf", conf, 9), ("lab.toml", toml, 2)] {
+        let place = format!("`{path}`, line {line}");
+        assert_refused(&[file(path, text)], &place, "more than 8 interfaces");
+    }
+
+    let half = "a".repeat(LAB_SOURCE_BYTES_MAX / 2);
+    let conf = lines(3, |number| format!("pc{number}[0]=lan"));
+    let files = [file("lab.conf", conf), file("shared/data", half.as_str())];
+    assert_refused(&files, "`lab.conf`, line 2", "what they share");
+    let servers = lines(3, |number| format!("[servers.pc{number}]"));
+    let toml = format!("image = '{half}'\n{servers}");
+    let files = [file("lab.toml", toml)];
+    assert_refused(&files, "`lab.toml`, line 4", "what they share");
+}
+
+#[test]
 fn a_variable_or_a_sysctl_stays_one_word_of_the_start_script() {
     for (value, escaped) in [
         ("a b; false", "a b; false"),

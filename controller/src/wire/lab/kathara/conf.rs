@@ -6,7 +6,7 @@ use nube_state::compute::lab::Link;
 use nube_types::{Mib, Name, text};
 
 use super::{CONF, SHARED};
-use crate::wire::lab::{Place, check_count, link, part_name, quoted};
+use crate::wire::lab::{Place, check_count, check_interface_count, link, part_name, quoted};
 
 const DEFAULT_IMAGE: &str = "kathara/base";
 const OPTIONS: &str = "image, mem, cpus, bridged, ipv6, sysctl, exec and env";
@@ -102,6 +102,7 @@ impl Device {
 
     fn set(&mut self, option: &str, value: &str, place: &Place) -> Result<(), String> {
         if let Ok(number) = option.parse() {
+            check_interface_count(self.interfaces.len(), self.name.as_str())?;
             return match self
                 .interfaces
                 .insert(number, (link(value)?, place.clone()))
