@@ -54,6 +54,8 @@ pub fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -
         user_data: user_data.into(),
         lineage: None,
         lacks_disk: false,
+        confined: spec.port.is_confined,
+        has_segments: !spec.wiring.interfaces.is_empty(),
     }
 }
 

@@ -18,7 +18,7 @@ use tonic::{Request, Status};
 
 use crate::agents::copies::{self, HeldCopy};
 use crate::api::mutate::{self, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::context::Context;
 use crate::wire::{field, status};
 
@@ -119,6 +119,11 @@ pub async fn adopt(
             let place = (node, id, &inventory);
             let instance = held_instance(&inventory, disk)?;
             let adopt = instance::command(state, &context.secret(), place, instance, &change.name)?;
+            if adopt.new.is_some() && instance.has_segments {
+                warning::add(
+                    "it is in no lab and on no segment now; stop it, and give it each further interface again with `cloudctl segment plug`",
+                );
+            }
             Ok(Command::AdoptInstance(adopt.into()))
         }
         Origin::Volume(id) => {

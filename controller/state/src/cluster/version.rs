@@ -156,6 +156,10 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         Command::Invite(invite) => invite.role == AccessRole::Assistant,
         Command::LaunchInstances(launch) => has_new_options(launch),
         Command::LaunchWithVolumes(with_volumes) => has_new_options(&with_volumes.launch),
+        Command::AdoptInstance(adopt) => {
+            let new = adopt.new.as_ref();
+            new.is_some_and(|new| has_new_options(&new.launch))
+        }
         Command::CreateChild(child) => {
             child.quota.devices.is_some()
                 || child.seat.as_ref().is_some_and(|seat| seat.lab.is_some())

@@ -126,7 +126,8 @@ fn record(
     };
     let keys = ssh_key::of_project(state, project).filter(|key| has_key(&key.public_key));
     let launch = LaunchInstances {
-        segments: None,
+        // Only a launch with a list of segments is confined. The host knows no ids of segments.
+        segments: held.confined.then(Vec::new),
         project,
         instance_type: size.name.clone(),
         image: image.id,
@@ -145,6 +146,7 @@ fn record(
         options: Some(LaunchOptions {
             disk: Some(Mib(held.disk_mib)),
             public_address: Some(false),
+            is_confined: held.confined,
             devices: (!image.is_for_containers()).then_some(hardware.devices),
             ..LaunchOptions::default()
         }),
@@ -193,4 +195,51 @@ fn size<'a>(
     sizes
         .max_by_key(|size| size.disk)
         .ok_or_else(|| format!("needs a type with {vcpus} vCPUs and {memory}; create one"))
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::cluster::version::{self, RaiseClusterVersion};
+    use nube_state::{Command, NodeFacts};
+    use nube_types::ability::Abilities;
+
+    use super::*;
+    use crate::fixture::{self, ClusterFixture, NETWORK};
+
+    #[test]
+    fn an_unknown_instance_without_a_way_out_gains_none() {
+        const CARRIES_SEGMENTS: i32 = 6;
+        let (mut cluster, node, id) = (ClusterFixture::new(), NodeId(1), InstanceId(7));
+        let raise = RaiseClusterVersion {
+            version: version::V4,
+        };
+        cluster.done(Command::RaiseClusterVersion(raise));
+        cluster.done(Command::RegisterNode(NodeFacts {
+            abilities: Some(Abilities::from_numbers([CARRIES_SEGMENTS])),
+            ..fixture::facts(node)
+        }));
+        let other = cluster.launch("other", node.0, NETWORK, &[]);
+        let other = cluster.instance(other);
+        let held = HeldInstance {
+            placement_epoch: 1,
+            hostname: "router".to_owned(),
+            vcpus: other.vcpus,
+            memory_mib: other.memory.0,
+            disk_mib: other.disk.0,
+            disk_sha256: hex::encode([1_u8; 32]),
+            network_id: NETWORK.to_string(),
+            address: std::net::Ipv4Addr::from(other.address + 1).to_string(),
+            mac_address: vec![0_u8; 6].into(),
+            hardware: Some(other.hardware().into()),
+            confined: true,
+            ..HeldInstance::default()
+        };
+
+        let (secret, inventory) = (Secret::new([1; 32]), Inventory::default());
+        let adopt = command(&cluster.state, &secret, (node, id, &inventory), &held, "");
+        let adopt = Command::AdoptInstance(adopt.expect("a command").into());
+        assert_eq!(version::needed(&adopt), version::V4);
+        cluster.done(adopt);
+        assert!(cluster.instance(id).is_confined());
+    }
 }
