@@ -38,6 +38,12 @@ pub async fn prepare(
             ..Default::default()
         }
     });
+    if original.without_way_out && !request.without_way_out {
+        client.warn(format!(
+            "the instance of backup `{name}` had no way out, and the new one has one; \
+             `--segment` with `--no-way-out` prevents that"
+        ));
+    }
     let disks = inherit_settings(request, original);
     client.allow_mutations(1 + disks.len())?;
     let mut restored = Vec::new();
@@ -86,6 +92,8 @@ fn inherit_settings(
         disks,
         behavior,
         sleep_policy,
+        // It needs a segment, and a backup records none.
+        without_way_out: _,
     } = original;
     if request.instance_type.is_empty() {
         request.instance_type = instance_type;

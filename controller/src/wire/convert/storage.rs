@@ -157,6 +157,7 @@ fn setup(state: &State, setup: &nube_state::storage::backup::setup::Setup) -> v1
         disks,
         behavior,
         sleep_policy,
+        is_confined,
     } = setup;
     let disks = disks.iter().map(|disk| v1::BackupDisk {
         backup_id: disk.backup.to_string(),
@@ -172,6 +173,7 @@ fn setup(state: &State, setup: &nube_state::storage::backup::setup::Setup) -> v1
         disks: disks.collect(),
         behavior: super::inherited_behavior(*behavior),
         sleep_policy: sleep_policy.clone().map(Into::into),
+        without_way_out: *is_confined,
     }
 }
 

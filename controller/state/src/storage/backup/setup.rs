@@ -28,6 +28,9 @@ pub struct Setup {
     pub behavior: Option<crate::compute::instance::behavior::Behavior>,
     #[n(6)]
     pub sleep_policy: Option<nube_types::sleep::Policy>,
+    /// The instance had no way out. A launch only warns of that, because it gets no segments.
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub is_confined: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -102,12 +105,12 @@ impl Setup {
             address,
             security_groups,
             behavior,
-            // Its policy is recorded below.
-            sleep: _,
+            // The policy and the confinement are recorded below.
+            sleep: _, wiring: _,
             // These follow from the backup's disk.
             image: _, user: _, hardware: _, pinned: _,
             // The new launch chooses these.
-            wiring: _, project: _, name: _, vcpus: _, memory: _, disk: _, ssh_keys: _,
+            project: _, name: _, vcpus: _, memory: _, disk: _, ssh_keys: _,
             authorized_keys: _, user_data_sealed: _, labels: _, on_host_failure: _, failover: _,
             start_priority: _, stop_timeout_s: _, needs: _, protected: _, expires_at: _,
             scaling_group: _, media: _,
@@ -127,6 +130,7 @@ impl Setup {
             disks,
             behavior: *behavior,
             sleep_policy: instance.sleep_policy(),
+            is_confined: instance.is_confined(),
         }
     }
 

@@ -158,6 +158,15 @@ fn each_server_is_held_until_its_own_work_is_collected() {
 }
 
 #[test]
+fn a_backup_records_that_its_server_has_no_way_out() {
+    let mut cloud = term_with_lab();
+    cloud.done(collect(1, 0));
+    let backup = finish_backup(&mut cloud, PC);
+    let setup = cloud.backup(backup).setup.as_ref();
+    assert!(setup.is_some_and(|setup| setup.is_confined));
+}
+
+#[test]
 fn each_server_gets_a_handout_once() {
     let mut cloud = term_with_lab();
     cloud.hand_out(1);
