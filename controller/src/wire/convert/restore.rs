@@ -2,6 +2,7 @@
 
 use nube_proto::v1;
 use nube_state::cluster::node::data::Cause;
+use nube_state::identity::class::reset;
 use nube_state::network::{proxy, uplink};
 use nube_state::storage::loss;
 use nube_state::storage::restore::plan::{Disk, Fill, Plan};
@@ -86,6 +87,7 @@ pub fn recovery(
     let in_place = after_loss.hosts().any(|host| host.facts.id == node);
     let mut effects = Vec::from_iter(data_fault(state, host));
     effects.extend(rolled_back(state, after_loss, host));
+    effects.extend(reverted_resets(after_loss, host));
     let obstacles = recovery::obstacles(after_loss, node);
     effects.extend(obstacles.map(|refusal| format!("this is not restored yet: {refusal}")));
     let reachable = host.reachable && !host.trust.gone && !in_place;
@@ -141,6 +143,21 @@ fn rolled_back(state: &State, after_loss: &State, host: &Node) -> Vec<String> {
     };
     let kept = loss::expected_on(after_loss, host.facts.id);
     kept.filter_map(describe).collect()
+}
+
+/// Names the students' servers whose newest backup holds a disk that a reset has replaced.
+fn reverted_resets(after_loss: &State, host: &Node) -> Vec<String> {
+    let is_reverted = |plan: &Plan<'_>| {
+        plan.root_backup()
+            .is_some_and(|backup| reset::has_replaced(after_loss, backup))
+    };
+    let plans = recovery::plans(after_loss, host.facts.id, false).filter(is_reverted);
+    let describe = |plan: Plan<'_>| {
+        let project = project_name(after_loss, plan.instance.project);
+        let name = &plan.instance.name;
+        format!("{project}/{name} gets back the disk from before its class's reset")
+    };
+    plans.map(describe).collect()
 }
 
 /// Published names need the proxy, which runs on one host.

@@ -425,6 +425,9 @@ pub(crate) fn report_recovery(state: &mut State, operation: &Operation) {
         }
     }
     problem::record_incident(state, operation.project, name, cause);
+    if let Some(backup) = job.backup {
+        crate::identity::class::reset::note_recovery(state, operation, backup);
+    }
 }
 
 pub(crate) fn note_start(state: &State, command: &StartRestore) -> Note {

@@ -66,6 +66,26 @@ pub fn previous_disk(state: &State, project: ProjectId) -> Option<ReplacedDisk> 
     replaced_disks(state, project).last().map(|(disk, _)| disk)
 }
 
+/// Returns whether a reset or an undo has replaced the disk that this backup holds.
+pub fn has_replaced(state: &State, backup: &Backup) -> bool {
+    replaced_disks(state, backup.project).any(|(disk, _)| disk.backup == backup.id)
+}
+
+/// Tells the teacher if a server that was lost has come back with a disk that a reset had replaced.
+pub(crate) fn note_recovery(state: &mut State, operation: &Operation, backup: BackupId) {
+    let backup = state.backups.get(&backup);
+    if !backup.is_some_and(|backup| has_replaced(state, backup)) {
+        return;
+    }
+    let project = operation.project;
+    let name = format!("reset of {}", account::project_name(state, project));
+    let cause = format!(
+        "`{}` lost its disk, and was restored with the one from before its reset or undo; repeat that if it still applies",
+        operation.name
+    );
+    problem::record_incident(state, child::payer(state, project), name, cause);
+}
+
 /// Refuses to keep more replaced disks than a student may have for each server. The last place is
 /// reserved for an undo.
 fn check_room(state: &State, project: ProjectId, replacement: &Replacement) -> Result<(), Refusal> {

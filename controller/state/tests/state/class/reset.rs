@@ -10,7 +10,7 @@ use nube_types::ability::Abilities;
 use super::{DAY_MS, term};
 use crate::fixture::{self, IMAGE, PROJECT};
 use crate::storage::restore::cloud::Cloud;
-use crate::storage::restore::{HOME, VM, loss};
+use crate::storage::restore::{HOME, SPARE, VM, loss};
 use nube_state::storage::backup::Origin;
 
 fn to_template() -> Command {
@@ -212,4 +212,15 @@ fn a_server_that_has_not_run_since_an_undo_is_collected() {
         Submission::Collected(term_work)
     );
     cloud.done(fixture::action(VM, PowerAction::Start, false));
+}
+
+#[test]
+fn the_teacher_learns_of_a_recovery_that_brings_back_a_replaced_disk() {
+    let mut cloud = term();
+    reset(&mut cloud);
+    cloud.silence(HOME);
+    cloud.recover(HOME, false);
+    cloud.finish_restore(VM, SPARE);
+    let problems = cloud.teacher_problems();
+    assert!(problems.contains("from before its reset"), "{problems}");
 }
