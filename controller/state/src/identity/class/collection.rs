@@ -17,6 +17,7 @@ use super::{Class, Coursework, Purpose};
 use crate::cluster::node::bounded;
 use crate::cluster::{operation, problem, trust};
 use crate::compute::instance::sleep::hold;
+use crate::compute::lab;
 use crate::storage::backup::{self, protection};
 use crate::{Instance, Outcome, Refusal, State, resource};
 
@@ -188,11 +189,8 @@ fn begin_due(state: &mut State, mut class: Class) {
         problem: String::new(),
     };
     for project in students {
-        let servers = super::servers(state, project);
-        let mut names = Vec::from_iter(servers.iter().map(|(name, _)| (*name).to_owned()));
-        // Without a server there is still a result, which says so.
-        names.extend(servers.is_empty().then(String::new));
-        let to_hold = servers
+        let names = expected_servers(state, project);
+        let to_hold = super::servers(state, project)
             .into_iter()
             .map(|(_, server)| server)
             .filter(|server| hold::is_possible(state, server));
@@ -213,6 +211,23 @@ fn begin_due(state: &mut State, mut class: Class) {
         }
         attempt(state, project);
     }
+}
+
+/// Returns the names under which a collection has results. A server of the lab that the student lacks
+/// has one too, and so has a student without any server.
+fn expected_servers(state: &State, project: ProjectId) -> BTreeSet<String> {
+    let servers = super::servers(state, project).into_iter();
+    let mut names = BTreeSet::from_iter(servers.map(|(name, _)| name.to_owned()));
+    if let Some(Ok((definition, _))) =
+        lab::copy_in(state, project).map(|copy| copy.definition(state))
+    {
+        let defined = definition.servers.iter();
+        names.extend(defined.map(|server| server.name.to_string()));
+    }
+    if names.is_empty() {
+        names.insert(String::new());
+    }
+    names
 }
 
 /// Returns the names of the servers whose backup should be started now.

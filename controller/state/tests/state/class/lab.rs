@@ -3,7 +3,7 @@
 use nube_state::Command;
 use nube_state::HostFailurePolicy;
 use nube_state::cluster::operation;
-use nube_state::command::RegisterImage;
+use nube_state::command::{PowerAction, RegisterImage};
 use nube_state::compute::lab::change::{LabEdit, Up};
 use nube_state::identity::child::template::SetClassTemplate;
 use nube_state::identity::class::collection::Submission;
@@ -155,6 +155,17 @@ fn each_server_is_held_until_its_own_work_is_collected() {
     let submissions = collection(1, 0).submissions(cloud.state(), PROJECT);
     assert_eq!(submissions, [("pc", &of_pc), ("router", &of_router)]);
     cloud.done(lab::edit(LabEdit::Delete));
+}
+
+#[test]
+fn a_server_that_the_student_has_deleted_is_listed_as_missing() {
+    let mut cloud = term_with_lab();
+    cloud.done(fixture::action(PC, PowerAction::Delete, false));
+    cloud.done(collect(1, 0));
+    let of_router = Submission::Collected(finish_backup(&mut cloud, ROUTER));
+    let of_pc = Submission::Missing("there was no server".to_owned());
+    let submissions = collection(1, 0).submissions(cloud.state(), PROJECT);
+    assert_eq!(submissions, [("pc", &of_pc), ("router", &of_router)]);
 }
 
 #[test]
