@@ -151,10 +151,11 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                 Reason::ProjectEnded.to_string()
             } else if budget::in_force(state, instance.project) >= Some(budget::Action::Refuse) {
                 Reason::SpendingLimit.to_string()
-            } else if reason == Reason::OutsideHours
-                && !state::compute::room::is_in_lesson(state, instance)
+            } else if state::compute::timetable::is_closed(state, instance.project)
+                || (reason == Reason::OutsideHours
+                    && !state::compute::room::is_in_lesson(state, instance))
             {
-                instance.reason.clone()
+                Reason::OutsideHours.to_string()
             } else {
                 format!("its project may run instances again; `cloudctl start {name}` starts it")
             }

@@ -194,3 +194,18 @@ fn a_repeated_request_changes_a_class_once() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "suite identity"]
+fn a_server_whose_limit_is_lifted_between_binding_lessons_awaits_the_next() -> Result<()> {
+    let cloud = school::up()?;
+    let teacher = begin(&cloud)?;
+    teacher.ok("class update os --ends 5s")?;
+    teacher.await_output("class show os -o csv", "stopped,ended", 2)?;
+    let day = shell("LC_ALL=C date -u -d '3 days' +%a")?;
+    teacher.ok(&format!("class hours os {day} 10-12 --zone UTC --binding"))?;
+    teacher.ok("class update os --ends 9d")?;
+    let reason = teacher.child_field(ANN, "/instances/0/reason")?;
+    assert!(reason.contains("next lesson"), "{reason}");
+    Ok(())
+}
