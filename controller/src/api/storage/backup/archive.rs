@@ -40,12 +40,26 @@ pub(super) struct Archive {
 
 /// Returns a name that is one harmless part of a path on Linux, macOS and Windows.
 pub fn safe_name(name: &str) -> String {
-    let is_special = |letter: char| letter.is_control() || "/\\:".contains(letter);
-    let name = name.replace(is_special, "_");
+    let is_special = |letter: char| letter.is_control() || "/\\:<>\"|?*".contains(letter);
+    let mut name = name.replace(is_special, "_");
+    let stem = name.split('.').next().unwrap_or_default();
+    if is_windows_device(stem) {
+        let stem_end = stem.len();
+        name.insert(stem_end, '_');
+    }
     // Windows drops trailing dots and spaces, so `.. ` would lead upward there.
-    match name.trim_end_matches(['.', ' ']).is_empty() {
-        true => format!("{name}_"),
-        false => name,
+    if name.is_empty() || name.ends_with(['.', ' ']) {
+        name.push('_');
+    }
+    name
+}
+
+/// Returns whether Windows takes a name for a device, whatever extension follows it.
+fn is_windows_device(stem: &str) -> bool {
+    let stem = stem.trim_end_matches(' ').to_ascii_uppercase();
+    match stem.as_bytes() {
+        [b'C', b'O', b'M', digit] | [b'L', b'P', b'T', digit] => digit.is_ascii_digit(),
+        _ => ["CON", "PRN", "AUX", "NUL"].contains(&stem.as_str()),
     }
 }
 
@@ -124,6 +138,19 @@ impl Archive {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn a_name_that_windows_refuses_is_changed() {
+        for (name, expected) in [
+            ("why?<*>|\".txt", "why______.txt"),
+            ("aux.c", "aux_.c"),
+            ("COM1", "COM1_"),
+            ("Team Jr.", "Team Jr._"),
+            ("console.log", "console.log"),
+        ] {
+            assert_eq!(safe_name(name), expected);
+        }
+    }
 
     #[test]
     fn no_name_leads_outside_the_folder_or_replaces_another() {
