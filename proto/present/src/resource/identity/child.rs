@@ -294,7 +294,7 @@ pub fn plan_totals(plan: &ClassPlan) -> Fields {
     let cost = cents(plan.highest_cost_nanos);
     Fields::new("people", plan.people).with("size", size).with(
         "highest cost",
-        format!("{cost} {} without VAT", plan.currency),
+        format!("{cost} {} without VAT and collections", plan.currency),
     )
 }
 

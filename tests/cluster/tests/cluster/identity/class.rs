@@ -41,7 +41,8 @@ fn a_teacher_runs_a_class_whose_students_stay_in_their_own_projects() -> Result<
     let cloud = school::up()?;
     let teacher = User::teacher(&cloud)?;
     write_roster(&cloud, &format!("Name;E-Mail\n=Ann;{ANN}\nBo;{BO}\n"))?;
-    assert!(teacher.ok(CREATE)?.contains("highest cost"));
+    let plan = teacher.ok(CREATE)?;
+    assert!(plan.contains("highest cost") && plan.contains("without VAT and collections"));
     teacher.await_output(SHOW, "running", 2)?;
     let links = fs::metadata(cloud.scratch().join("os-links.csv"))?;
     assert_eq!(links.permissions().mode() & 0o777, 0o600);

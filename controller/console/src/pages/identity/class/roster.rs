@@ -203,7 +203,7 @@ fn confirmations(visit: &Visit, plan: &ClassPlan) -> Vec<Choice> {
     );
     let mut boxes = vec![
         Choice::new(inputs.finalize(), format!("Spend at most {highest}"))
-            .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted, also those that a reset keeps.")),
+            .detail(format!("For {servers}, at today's prices and without VAT. It exceeds the sum of the limits, because disks are charged until they are deleted, also those that a reset keeps. The backups of collections cost extra.")),
     ];
     let deletions = calls::deletions(plan);
     if !deletions.is_empty() {
