@@ -15,6 +15,7 @@ use nube_proto::v1::{
 
 use crate::action::Done;
 use crate::pages::cluster::operation;
+use crate::pages::identity::project::{NO_IMAGES, allows_no_images};
 use crate::pages::network::segment as cable;
 use crate::route::Route;
 use crate::sitemap::Menu;
@@ -101,6 +102,7 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let lab = get(&visit).await?;
+    let lacks_quota = allows_no_images(&visit).await?;
     let button = |label: &str, verb: &str| {
         visit.button(Role::Member, label, format!("{}/{verb}", path(&lab)))
     };
@@ -112,7 +114,7 @@ async fn show(visit: Visit) -> Result<Page> {
         button("Sleep", "sleep"),
         button("Stop", "stop"),
         button("Reset", "reset"),
-        button("Take a snapshot", "snapshot"),
+        button("Take a snapshot", "snapshot").disabled_if(lacks_quota, NO_IMAGES),
     ];
     if !lab.of_class {
         page.buttons.extend([

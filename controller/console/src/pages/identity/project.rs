@@ -80,6 +80,19 @@ pub async fn get(visit: &Visit, project: String) -> Result<Project> {
     visit.client.call("show project", request).await
 }
 
+/// The reason of a button that [`allows_no_images`] disables.
+pub const NO_IMAGES: &str = "The project's quota allows no snapshots or images";
+
+/// Returns whether the quota refuses every snapshot, clone and template, as a student's does by default.
+pub async fn allows_no_images(visit: &Visit) -> Result<bool> {
+    // The others' buttons are disabled already, and an assistant may not read the project.
+    if !visit.has(Role::Member) {
+        return Ok(false);
+    }
+    let quota = get(visit, String::new()).await?.quota;
+    Ok(quota.is_some_and(|quota| quota.images == 0))
+}
+
 fn usage_text(usage: &Usage) -> String {
     let used = (usage.text)(usage.used);
     match usage.limit {

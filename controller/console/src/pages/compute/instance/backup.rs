@@ -17,6 +17,7 @@ use super::disk;
 use super::{action, command, frame, get, path, titled_form};
 use crate::action::Done;
 use crate::pages::cluster::operation;
+use crate::pages::identity::project::{NO_IMAGES, allows_no_images};
 use crate::pages::storage::snapshot;
 use crate::pages::storage::volume::{backup, schedule};
 use crate::route::Route;
@@ -119,6 +120,7 @@ async fn schedule(visit: &Visit, instance: &Instance, root_id: &str) -> Result<C
 }
 
 async fn snapshots(visit: &Visit, instance: &Instance) -> Result<Card> {
+    let lacks_quota = allows_no_images(visit).await?;
     let mut snapshots = visit
         .client
         .all("list snapshots", ListSnapshotsRequest::default())
@@ -131,8 +133,9 @@ async fn snapshots(visit: &Visit, instance: &Instance) -> Result<Card> {
     });
     let purpose = "A snapshot copies only the system disk, as a template for more servers.";
     let none = Part::text("There is none.");
+    let take = action(visit, instance, "Take a snapshot", "/snapshot");
     Ok(Card::new("Snapshots")
-        .button(action(visit, instance, "Take a snapshot", "/snapshot"))
+        .button(take.disabled_if(lacks_quota, NO_IMAGES))
         .with(Part::text(purpose))
         .with(table.without(&["Server", "Labels"]).or(none)))
 }

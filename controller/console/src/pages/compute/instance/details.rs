@@ -14,6 +14,7 @@ use super::{activity, network, path};
 use crate::pages::billing::bill::cost;
 use crate::pages::cluster::operation;
 use crate::pages::compute::launch;
+use crate::pages::identity::project::{NO_IMAGES, allows_no_images};
 use crate::pages::identity::ssh_key;
 use crate::pages::label;
 use crate::values::segment;
@@ -65,8 +66,9 @@ pub async fn show(visit: Visit) -> Result<Page> {
     if !is_container(&instance) {
         page = page.card(screen::card(&visit, &instance));
     }
+    let lacks_image_quota = allows_no_images(&visit).await?;
     Ok(page
-        .card(settings(&visit, &instance).with(details))
+        .card(settings(&visit, &instance, lacks_image_quota).with(details))
         .watch(&[
             "ssh_key",
             "security_group",
@@ -112,7 +114,7 @@ fn summary(instance: &Instance) -> Card {
     ]))
 }
 
-fn settings(visit: &Visit, instance: &Instance) -> Card {
+fn settings(visit: &Visit, instance: &Instance, lacks_image_quota: bool) -> Card {
     let offer = |label, rest| action(visit, instance, label, rest);
     let is_moving = !instance.move_operation_id.is_empty();
     Card::new("Details")
@@ -121,8 +123,8 @@ fn settings(visit: &Visit, instance: &Instance) -> Card {
         .button(offer("Sleep settings", "/sleep-policy"))
         .button(offer("Timetable", "/timetable"))
         .button(offer("Resize", "/resize"))
-        .button(offer("Clone", "/clone"))
-        .button(offer("Make a template", "/template"))
+        .button(offer("Clone", "/clone").disabled_if(lacks_image_quota, NO_IMAGES))
+        .button(offer("Make a template", "/template").disabled_if(lacks_image_quota, NO_IMAGES))
         .button(offer("Move", "/move").disabled_if(is_moving, "It is being moved"))
 }
 

@@ -78,8 +78,21 @@ pub fn draws_and_plans(cloud: &Cloud) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let visitor = Visitor::log_in(cloud).await?;
         the_drawing_leads_to_each_terminal_and_cable(cloud, &visitor).await?;
-        the_form_shows_the_plan_or_the_line_of_the_error(cloud, &visitor).await
+        the_form_shows_the_plan_or_the_line_of_the_error(cloud, &visitor).await?;
+        no_snapshot_is_offered_without_quota(cloud, &visitor).await
     })
+}
+
+async fn no_snapshot_is_offered_without_quota(cloud: &Cloud, visitor: &Visitor) -> Result<()> {
+    const REASON: &str = "quota allows no snapshots";
+    for (limit, is_disabled) in [(0, true), (50, false)] {
+        ctl(cloud, &format!("project quota default --images {limit}"))?;
+        for path in ["/labs/pair", "/instances/pair-pc/backups"] {
+            let page = visitor.page(path).await?;
+            assert_eq!(page.contains(REASON), is_disabled, "{path}: {page}");
+        }
+    }
+    Ok(())
 }
 
 async fn the_drawing_leads_to_each_terminal_and_cable(
