@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use nube_state::cluster::version::RaiseClusterVersion;
 use nube_state::command::{
     AddSecurityRule, AllocateAddress, AssociateAddress, CreateLoadBalancer, CreateNetwork,
     CreateSecurityGroup, InitCluster, LaunchInstances, NewInstance, Observed, RegisterImage,
@@ -128,6 +129,12 @@ impl ClusterFixture {
         let outcome = self.apply(command.clone());
         let refused = matches!(outcome, Outcome::Refused(_));
         assert!(!refused, "{command:?}: {outcome:?}");
+    }
+
+    pub fn raise_version(&mut self, version: u32) {
+        self.done(Command::RaiseClusterVersion(RaiseClusterVersion {
+            version,
+        }));
     }
 
     fn draw(&mut self) -> u64 {

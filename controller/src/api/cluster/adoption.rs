@@ -16,7 +16,7 @@ use nube_types::lineage::Relation;
 use nube_types::{Mib, NodeId, PlacementEpoch};
 use tonic::{Request, Status};
 
-use crate::agents::copies::{self, HeldCopy};
+use crate::agents::copies::{self, HeldCopy, Inventories};
 use crate::api::mutate::{self, mutate};
 use crate::api::{resolve, warning};
 use crate::context::Context;
@@ -156,7 +156,35 @@ pub async fn adopt(
     mutate(context, &change, &permit, command).await.map(drop)
 }
 
-/// Refuses the discard of a stray copy that is known to have data which the one in use lacks.
+/// Returns why the discard of a stray copy may lose data, or `None` if it cannot.
+fn why_indispensable(
+    state: &State,
+    inventories: &Inventories,
+    node: NodeId,
+    copy: &HeldCopy,
+) -> Option<&'static str> {
+    let root_volume = copy.root_volume.and_then(|id| state.volumes.get(&id));
+    let is_only_a_record = root_volume.is_some_and(|volume| volume.backend.is_shared());
+    let home = copies::home(state, copy.disk);
+    let is_home_silent = home
+        .and_then(|home| inventories.get(&home)?.as_ref())
+        .is_none();
+    Some(match copies::relation(state, inventories, node, copy) {
+        Some(Relation::Same | Relation::Older) => return None,
+        Some(Relation::Unknown) if is_only_a_record => return None,
+        Some(Relation::Unknown) if is_home_silent => {
+            "may be the newest copy, because the host of the one in use does not answer"
+        }
+        Some(Relation::Unknown) => {
+            "may be the newest copy, because it cannot be compared with the one in use"
+        }
+        Some(Relation::Newer) => "is the newest copy",
+        Some(Relation::Diverged) => "has data that the copy in use lacks",
+        None => "is the only copy",
+    })
+}
+
+/// Refuses the discard of a stray copy, unless the one in use is known to have all of its data.
 async fn check_dispensable(
     context: &Context,
     state: &State,
@@ -165,11 +193,8 @@ async fn check_dispensable(
 ) -> Result<(), Status> {
     let mut inventories = copies::ask(context, copies::home(state, copy.disk)).await;
     inventories.insert(node, Some(inventory));
-    let what = match copies::relation(state, &inventories, node, copy) {
-        Some(Relation::Same | Relation::Older | Relation::Unknown) => return Ok(()),
-        Some(Relation::Newer) => "is the newest copy",
-        Some(Relation::Diverged) => "has data that the copy in use lacks",
-        None => "is the only copy",
+    let Some(what) = why_indispensable(state, &inventories, node, copy) else {
+        return Ok(());
     };
     let why = format!("{what}; keep it with `cloudctl cluster adopt`, or add --force");
     let refusal = Refusal::blocked(copy.disk.kind(), copy.disk, why);
@@ -214,4 +239,48 @@ pub async fn discard(
     }
     let command = |_: &State| Ok(Command::DiscardDisk(DiscardDisk { node, disk, epoch }));
     mutate(context, &change, &permit, command).await.map(drop)
+}
+
+#[cfg(test)]
+mod test {
+    use nube_types::lineage::Lineage;
+
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK};
+
+    #[test]
+    fn a_stray_copy_is_dispensable_only_if_the_one_in_use_is_known_to_have_its_data() {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
+        let inventory = |marks: &[u64]| {
+            let extend = |lineage, mark: &u64| Some(Lineage::extended(lineage, *mark));
+            let held = HeldInstance {
+                instance_id: id.to_string(),
+                lineage: marks.iter().fold(None, extend).map(Into::into),
+                ..HeldInstance::default()
+            };
+            Inventory {
+                instances: vec![held],
+                ..Inventory::default()
+            }
+        };
+        let stray = inventory(&[7, 8]);
+        let copy = copies::find(&stray, Origin::Instance(id)).expect("it is listed");
+        let why = |at_home: Option<Inventory>| {
+            let inventories =
+                Inventories::from([(NodeId(1), at_home), (NodeId(2), Some(stray.clone()))]);
+            why_indispensable(&cluster.state, &inventories, NodeId(2), &copy)
+        };
+        assert_eq!(why(Some(inventory(&[7, 8]))), None);
+        assert_eq!(why(Some(inventory(&[7, 8, 9]))), None);
+        for (at_home, cause) in [
+            (None, "does not answer"),
+            (Some(inventory(&[])), "cannot be compared"),
+            (Some(inventory(&[7])), "is the newest copy"),
+            (Some(Inventory::default()), "is the only copy"),
+        ] {
+            let why = why(at_home).expect(cause);
+            assert!(why.contains(cause), "{why}");
+        }
+    }
 }

@@ -113,7 +113,7 @@ pub enum Cluster {
     Discard {
         #[command(flatten)]
         held: Held,
-        /// Also delete a copy that has data which no other copy has.
+        /// Also delete a copy that may have data which no other copy has.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
