@@ -289,13 +289,13 @@ impl Difference {
 
 #[cfg(test)]
 mod test {
-    use nube_state::Command;
-    use nube_state::command::CreateVolume;
+    use nube_state::command::{ChangeInstance, CreateVolume, PowerAction};
+    use nube_state::{Command, InstanceState};
     use nube_types::Mib;
     use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
 
     use super::*;
-    use crate::fixture::{self, ClusterFixture, PROJECT};
+    use crate::fixture::{self, ClusterFixture, NETWORK, PROJECT};
 
     #[test]
     fn a_ceph_volume_is_gone_only_if_it_had_an_image_and_the_pool_was_listed() {
@@ -374,5 +374,45 @@ mod test {
             (DifferenceKind::Unknown, NodeId(2), image),
         ];
         assert_eq!(reported, wanted);
+    }
+
+    #[test]
+    fn a_directory_without_its_disk_is_listed_only_if_its_instance_no_longer_exists() {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
+        cluster.raise_version(4);
+        assert_eq!(leftover_difference(&cluster.state, id), None);
+        assert_eq!(
+            leftover_difference(&cluster.state, InstanceId(7)),
+            Some(DifferenceKind::Unknown)
+        );
+
+        cluster.done(Command::ChangeInstance(ChangeInstance {
+            project: PROJECT,
+            instance: id,
+            action: PowerAction::Delete,
+            force: false,
+            by_name: false,
+        }));
+        // Its host removes the directory as a part of the deletion.
+        assert_eq!(leftover_difference(&cluster.state, id), None);
+
+        cluster.seen(id, InstanceState::Deleted);
+        let leftover = HeldInstance {
+            instance_id: id.to_string(),
+            lacks_disk: true,
+            ..HeldInstance::default()
+        };
+        let inventory = Inventory {
+            instances: vec![leftover],
+            ..Inventory::default()
+        };
+        let held = Inventories::from([(NodeId(1), Some(inventory))]);
+        let spare = Difference {
+            kind: DifferenceKind::SpareCopy,
+            node: NodeId(1),
+            disk: Some(Origin::Instance(id)),
+        };
+        assert_eq!(differences(&cluster.state, &held), BTreeSet::from([spare]));
     }
 }
