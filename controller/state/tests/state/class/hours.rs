@@ -1,11 +1,13 @@
 //! Timetables, and what is billed outside a class's hours.
 
+use nube_billing::UtcMonth;
+use nube_state::billing::budget;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::timetable::Owner;
 use nube_state::identity::child::UpdateChild;
 use nube_state::identity::child::limits::Limits;
-use nube_state::{Command, DesiredState, HostFailurePolicy, Quota};
+use nube_state::{Command, DesiredState, HostFailurePolicy, Quota, State};
 use nube_types::{InstanceId, Nanos, OperationId};
 
 use super::{DAY_MS, HOUR_MS, class_owner, period, set_hours, term, week};
@@ -38,6 +40,26 @@ fn an_extra_lesson_is_not_audited_as_new_hours() {
     }
     assert_eq!(cloud.events("class.hours"), ["linux: 1 a week in UTC"]);
     assert_eq!(cloud.events("class.open").len(), 1);
+}
+
+#[test]
+fn a_sleep_defers_the_minimum_charge_and_a_stop_keeps_it() {
+    let spent = |state: &State| budget::spent(state, PROJECT, UtcMonth::containing(state.time));
+    let mut cloud = term();
+    cloud.done(set_hours(true, HOUR_MS));
+    cloud.pass(10_000);
+    let with_minimum = spent(cloud.state());
+
+    cloud.done(Command::RequestSleep(PROJECT, VM, Request::Sleep));
+    cloud.report_sleep(true);
+    assert!(spent(cloud.state()) < with_minimum);
+    cloud.done(Command::RequestSleep(PROJECT, VM, Request::Wake));
+    cloud.report_sleep(false);
+    assert_eq!(spent(cloud.state()), with_minimum);
+
+    cloud.done(fixture::action(VM, PowerAction::Stop, false));
+    cloud.settle();
+    assert_eq!(spent(cloud.state()), with_minimum);
 }
 
 #[test]
