@@ -42,11 +42,8 @@ pub async fn preview(
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
     let unit_price = convert::price_of(&state, validated.project, &size.name, size.disk);
-    let times_count = |price: Nanos| {
-        price
-            .0
-            .saturating_mul(i64::try_from(count).unwrap_or(i64::MAX))
-    };
+    let factor = i64::try_from(count).unwrap_or(i64::MAX);
+    let times_count = |Nanos(price)| price.saturating_mul(factor);
     let named = validated.names.iter().zip(&placed.chosen);
     let placements = named.map(|(name, (_, explanation))| {
         let id_and_name = (String::new(), name.to_string());
@@ -67,9 +64,10 @@ pub async fn preview(
         runway: None,
         instance_type: validated.size.name.clone(),
         backup_schedule: None,
-        room_note: launch::room_note(&validated, placed.must_wait),
+        room_note: String::new(),
     };
     if preview.refusal.is_empty() {
+        let room_note = launch::room_note(&validated, placed.must_wait);
         // Finds errors that only `apply` detects, such as a name or address in use.
         let volumes = validated.volumes.clone();
         let mut command = launch::propose(context, validated, placed.chosen);
@@ -77,8 +75,9 @@ pub async fn preview(
         let command = volumes.command(command);
         let after = nube_state::apply::previewed(&state, &command);
         let after = after.map_err(|refusal| status::from_refusal(&refusal))?;
-        if let Err(refusal) = lessons::check(&state, caller.project, &command) {
-            refusal.message().clone_into(&mut preview.refusal);
+        match lessons::check(&state, caller.project, &command) {
+            Ok(()) => preview.room_note = room_note,
+            Err(refusal) => refusal.message().clone_into(&mut preview.refusal),
         }
         add_public(&mut preview, &state, &after, caller.project);
         let gets_schedule = after.backup_schedules.len() > state.backup_schedules.len();

@@ -90,6 +90,11 @@ fn a_bad_type_with_devices_is_refused_with_its_cause() -> Result<()> {
     // A launch does not wait for a device that no host has.
     let launch = "launch micro --type g1.small";
     refused_for(cloud, launch, EXHAUSTED, "offers 2 `gpu`")?;
+    let quote = cloud.try_ctl(&["launch", "micro", "--type=g1.small", "--dry-run"])?;
+    assert!(
+        quote.out.contains("offers 2 `gpu`") && !quote.out.contains("wait"),
+        "{quote:?}"
+    );
     ctl(cloud, "project create lab")?;
     refused_for(
         cloud,
