@@ -418,6 +418,7 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
         state.derived.index_volume(before, false);
     }
     state.derived.index_volume(&volume, true);
+    super::snapshot::memory::follow_attachment(state, before.as_ref(), &volume);
     if before.as_ref().and_then(|before| before.source.as_ref()) != volume.source.as_ref() {
         state.derived.files.touched.insert(volume.project);
     }

@@ -9,6 +9,7 @@ use crate::compute::room;
 use crate::network::published_name;
 use crate::network::{load_balancer, network, security_group, uplink};
 use crate::state::{Derived, State};
+use crate::storage::snapshot::memory;
 
 /// Stores an instance and updates every derived index. All changes to instances go through here.
 pub(crate) fn store(state: &mut State, mut instance: Instance) {
@@ -131,7 +132,7 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
             record.queued_since,
             record.own_disk,
             record.stop_timeout_s,
-            resume_conditions(record),
+            memory::pending(state, record).is_some(),
         );
         (
             record.generation,
@@ -232,12 +233,4 @@ fn update_load_balancers(state: &mut State, before: Option<&Instance>, instance:
     if before.is_some_and(|before| before.epoch != instance.epoch) && !has_moved_live {
         load_balancer::forget_of_instance(state, instance.network, instance.id);
     }
-}
-
-/// Returns what decides whether the next start resumes memory: a new type or interface makes it boot.
-fn resume_conditions(instance: &Instance) -> Option<(Option<String>, usize)> {
-    let next_type = || instance.next_type.as_ref().map(|size| size.name.clone());
-    instance
-        .resumes_memory
-        .then(|| (next_type(), instance.interfaces().len()))
 }

@@ -8,11 +8,12 @@ use nube_types::ability::Ability;
 use nube_types::hardware::{Hardware, NetworkCard, Os};
 use nube_types::{InstanceId, Mib};
 
+use crate::change_log::notify_node;
 use crate::compute::instance::{self, Instance, InstanceState};
 use crate::outcome::{Kind, Refusal};
 use crate::state::State;
 use crate::storage::image::{Blob, DiskFormat, Image};
-use crate::storage::volume;
+use crate::storage::volume::{self, Volume};
 use crate::{Accelerator, Node, resource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -192,6 +193,30 @@ pub fn pending<'a>(state: &'a State, instance: &Instance) -> Option<&'a Memory> 
         .why_unfit(state, instance)
         .is_none()
         .then_some(memory)
+}
+
+/// Notifies the host of an instance that gains or loses a volume before it has resumed its memory,
+/// because that changes [`pending`].
+pub(crate) fn follow_attachment(state: &mut State, before: Option<&Volume>, after: &Volume) {
+    let user = |volume: &Volume| {
+        volume
+            .attachment
+            .as_ref()
+            .map(|attachment| attachment.instance)
+    };
+    let (old_user, new_user) = (before.and_then(user), user(after));
+    if old_user == new_user {
+        return;
+    }
+    for id in old_user.into_iter().chain(new_user) {
+        let resuming = state
+            .instances
+            .get(&id)
+            .filter(|instance| instance.resumes_memory);
+        if let Some(node) = resuming.map(|instance| instance.node) {
+            notify_node(state, node, Some(id));
+        }
+    }
 }
 
 /// Lets an instance that has just got a new disk resume the memory of its image, if that has any.

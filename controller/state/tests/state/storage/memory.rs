@@ -1,5 +1,6 @@
 //! A snapshot's memory is resumed once, with the disk of its instant, or not at all.
 
+use nube_state::change_log::Scope;
 use nube_state::cluster::version;
 use nube_state::command::{PowerAction, RebuildInstance};
 use nube_state::compute::lab::change::LabEdit;
@@ -8,7 +9,7 @@ use nube_state::storage::volume::Backend;
 use nube_state::{Command, DesiredState, HostFailurePolicy};
 use nube_types::{ImageId, InstanceId, LabId, NodeId, SnapshotId, VolumeId};
 
-use super::restore::cloud::Cloud;
+use super::restore::cloud::{Cloud, new_volume};
 use super::restore::{HOME, MINUTE_MS, SPARE, THIRD, VM};
 use crate::fixture::lab::{self, LAB, PC, ROUTER};
 use crate::fixture::memory::{
@@ -79,6 +80,21 @@ fn memory_is_resumed_only_at_the_first_start_of_its_disk() {
         cloud.done(boot);
         assert!(!will_resume(&cloud, VM), "{:?}", cloud.log.last());
     }
+}
+
+#[test]
+fn a_host_learns_that_a_volume_makes_its_instance_boot() {
+    let volume = VolumeId(5);
+    let mut cloud = with_snapshot();
+    cloud.done(new_volume(volume, Backend::Local, None));
+    cloud.done(restore_to(None));
+    let before = cloud.state().index;
+    let attach = cloud.attach_command(volume, VM);
+    cloud.done(attach);
+    assert!(!will_resume(&cloud, VM));
+    let changes = &cloud.state().derived.changes;
+    let items = Vec::from_iter(changes.items(Scope::Node(HOME), before));
+    assert!(items.contains(&Some(VM)), "{items:?}");
 }
 
 #[test]
