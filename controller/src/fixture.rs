@@ -2,26 +2,32 @@
 
 use std::net::Ipv4Addr;
 
+use nube_state::cluster::node::device::{self, Identity, Sighting};
 use nube_state::cluster::version::RaiseClusterVersion;
 use nube_state::command::{
     AddSecurityRule, AllocateAddress, AssociateAddress, CreateLoadBalancer, CreateNetwork,
     CreateSecurityGroup, InitCluster, LaunchInstances, NewInstance, Observed, RegisterImage,
     ReportInstances, ReportTargetHealth, TargetVerdict,
 };
+use nube_state::compute::instance_type::{self, Devices};
+use nube_state::compute::room::grant::{self, Grant};
 use nube_state::network::load_balancer::{HealthCheck, Listener};
 use nube_state::network::security_group::{Direction, Peer, Protocol};
 use nube_state::{
     Accelerator, Blob, Command, Datasource, DiskFormat, DiskUse, Envelope, Firmware,
-    HostFailurePolicy, HostNeeds, Instance, InstanceStage, InstanceState, Isolation, NodeFacts,
-    Outcome, SecurityRule, State, apply,
+    HostFailurePolicy, HostNeeds, Instance, InstanceStage, InstanceState, InstanceType, Isolation,
+    NodeFacts, Outcome, SecurityRule, State, apply,
 };
+use nube_types::ability::word;
 use nube_types::{
     AddressId, ImageId, InstanceId, Labels, LoadBalancerId, Mib, Name, NetworkId, NodeId,
-    PlacementEpoch, ProjectId, SecurityGroupId, SecurityRuleId, TimestampMs,
+    OperationId, PlacementEpoch, ProjectId, SecurityGroupId, SecurityRuleId, TimestampMs,
 };
 
 pub const PROJECT: ProjectId = ProjectId(1);
 pub const NETWORK: NetworkId = NetworkId(1);
+/// The host of [`ClusterFixture::with_cards`].
+pub const CARD_HOST: NodeId = NodeId(3);
 const IMAGE: ImageId = ImageId(1);
 
 pub fn name(text: &str) -> Name {
@@ -113,6 +119,65 @@ impl ClusterFixture {
         cluster
     }
 
+    /// Adds a host with two cards, and types that take one or both of them for turns of this length.
+    pub fn with_cards(turn_s: Option<u32>) -> Self {
+        let mut cluster = Self::new();
+        cluster.raise_version(4);
+        let mut host = facts(CARD_HOST);
+        let drivers = [word::LOCAL_VOLUMES, word::HARDWARE_2, word::HARDWARE_3];
+        host.drivers.extend(drivers.map(str::to_owned));
+        cluster.done(Command::RegisterNode(host));
+        for rank in 0..2 {
+            let identity = Identity {
+                model: "10de:2204:0:0".to_owned(),
+                serial: String::new(),
+                rank,
+                alike: 2,
+            };
+            let sighting = Sighting {
+                address: format!("0000:0{rank}:00.0"),
+                obstacle: String::new(),
+                advice: String::new(),
+            };
+            let offer = device::Change::Offer(name("gpu"), identity, sighting);
+            cluster.done(Command::ChangeDevice(CARD_HOST, offer));
+        }
+        for count in 1..=2 {
+            let devices = Devices {
+                name: name("gpu"),
+                count,
+                turn_s,
+                idle_s: None,
+            };
+            let size = InstanceType {
+                name: format!("g1.x{count}"),
+                releases_memory: true,
+                devices: Some(Box::new(devices)),
+                ..instance_type::default_types().remove(0)
+            };
+            cluster.done(Command::CreateInstanceType(size, 3_000_000));
+        }
+        cluster
+    }
+
+    /// Launches a VM that waits for this many cards.
+    pub fn queue_for_cards(&mut self, called: &str, count: u32) -> InstanceId {
+        self.request_launch(called, &format!("g1.x{count}"), CARD_HOST, NETWORK, &[])
+    }
+
+    /// Launches a VM that runs with one card.
+    pub fn run_with_card(&mut self, called: &str) -> InstanceId {
+        let instance = self.queue_for_cards(called, 1);
+        let granted = Grant {
+            instance,
+            host: CARD_HOST,
+            operation: OperationId(self.draw()),
+        };
+        self.done(Command::ChangeRoom(grant::Change::Grant(vec![granted])));
+        self.seen(instance, InstanceState::Running);
+        instance
+    }
+
     pub fn apply(&mut self, command: Command) -> Outcome {
         let index = self.state.index + 1;
         let envelope = Envelope {
@@ -164,11 +229,24 @@ impl ClusterFixture {
         network: NetworkId,
         groups: &[SecurityGroupId],
     ) -> InstanceId {
+        let id = self.request_launch(called, "n1.micro", NodeId(node), network, groups);
+        self.seen(id, InstanceState::Running);
+        id
+    }
+
+    fn request_launch(
+        &mut self,
+        called: &str,
+        size: &str,
+        node: NodeId,
+        network: NetworkId,
+        groups: &[SecurityGroupId],
+    ) -> InstanceId {
         let id = InstanceId(self.draw());
         self.done(Command::LaunchInstances(LaunchInstances {
             segments: None,
             project: PROJECT,
-            instance_type: "n1.micro".to_owned(),
+            instance_type: size.to_owned(),
             image: IMAGE,
             ssh_keys: vec![],
             user_data_sealed: vec![],
@@ -176,7 +254,7 @@ impl ClusterFixture {
             instances: vec![NewInstance {
                 id,
                 name: name(called),
-                node: NodeId(node),
+                node,
                 ssh_host_public_key: String::new(),
                 explanation: None,
             }],
@@ -193,7 +271,6 @@ impl ClusterFixture {
             new_volumes: None,
             sleep_policy: None,
         }));
-        self.seen(id, InstanceState::Running);
         id
     }
 

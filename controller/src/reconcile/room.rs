@@ -1,20 +1,20 @@
 //! The leader's loops that give room to waiting instances, and follow the hosts' devices.
 //!
 //! The queue is served in its order. An instance that fits nowhere does not hold up those behind it,
-//! unless it belongs to a lesson for which room is being cleared.
+//! unless room is being cleared for it: for a lesson, or by the ends of turns at devices.
 
 mod outlook;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use nube_proto::host::is_older_qemu;
 use nube_scheduler::Fleet;
 use nube_state::compute::room::grant::{self, Change, Grant};
-use nube_state::compute::room::{self, queue};
+use nube_state::compute::room::{self, queue, turn};
 use nube_state::{Command, Instance, Node, Operation, State};
 use nube_types::limits::TICK_MS;
-use nube_types::{Mib, NodeId, OperationId};
+use nube_types::{InstanceId, Mib, Name, NodeId, OperationId};
 
 use self::outlook::{Outlook, Prospect};
 use super::moves::{self, Facts};
@@ -27,13 +27,42 @@ struct Planner<'a> {
     facts: &'a dyn Facts,
     /// The reservations are computed on first use, because most rounds need none.
     reservations: std::cell::OnceCell<Reservations>,
+    /// The result of [`turn::expected_hosts`], which is computed on first use too.
+    expected_hosts: std::cell::OnceCell<BTreeMap<InstanceId, NodeId>>,
+    /// The devices of these names on these hosts are kept for instances further ahead in the queue.
+    kept_devices: Vec<(NodeId, Name)>,
 }
 
 impl Planner<'_> {
     /// Returns whether the instance could run on the host, if that had room.
     fn suits(&self, state: &State, instance: &Instance, planned: &Operation, host: &Node) -> bool {
-        (host.facts.id == instance.node || self.can_move(state, instance, planned, host))
+        let takes_kept_device = instance.device_need().is_some_and(|need| {
+            self.kept_devices
+                .contains(&(host.facts.id, need.name.clone()))
+        });
+        !takes_kept_device
+            && (host.facts.id == instance.node || self.can_move(state, instance, planned, host))
             && self.spares_lessons(state, instance, host.facts.id)
+    }
+
+    /// Keeps a host's free devices for an instance that needs several, while turns end to free the
+    /// rest. Turns end one by one, so an instance that needs fewer would take each device first.
+    fn keep_devices_for(&mut self, state: &State, instance: &Instance) {
+        let Some(need) = instance.device_need().filter(|need| need.count > 1) else {
+            return;
+        };
+        let expected_hosts = self
+            .expected_hosts
+            .get_or_init(|| turn::expected_hosts(state));
+        let Some(host) = expected_hosts
+            .get(&instance.id)
+            .and_then(|id| state.nodes.get(id))
+        else {
+            return;
+        };
+        if self.suits(state, instance, &grant::some_move(state, instance), host) {
+            self.kept_devices.push((host.facts.id, need.name.clone()));
+        }
     }
 
     fn can_move(&self, state: &State, instance: &Instance, planned: &Operation, to: &Node) -> bool {
@@ -121,9 +150,11 @@ pub fn next(
     facts: &dyn Facts,
     new_id: &mut dyn FnMut() -> OperationId,
 ) -> Option<Command> {
-    let planner = Planner {
+    let mut planner = Planner {
         facts,
         reservations: std::cell::OnceCell::new(),
+        expected_hosts: std::cell::OnceCell::new(),
+        kept_devices: Vec::new(),
     };
     let mut outlook = Outlook::new(state);
     let mut considered = BTreeSet::new();
@@ -146,6 +177,9 @@ pub fn next(
             Prospect::Vacate(ids) => return Some(Command::ChangeRoom(Change::Vacate(ids))),
             Prospect::Clearing => is_clearing_for_lesson |= is_lesson,
             Prospect::None => {}
+        }
+        for member in group {
+            planner.keep_devices_for(state, member);
         }
     }
     None
@@ -185,6 +219,49 @@ pub async fn follow_devices(context: SharedContext) {
         for command in commands {
             // A failure is logged, and the next round plans again.
             propose(&context, term, command).await.ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::InstanceState;
+    use nube_state::command::{ChangeInstance, PowerAction};
+
+    use super::*;
+    use crate::fixture::{CARD_HOST, ClusterFixture, PROJECT};
+    use crate::sessions::Agents;
+
+    /// Stops an instance, and returns the one that gets room next.
+    fn next_after_stop(cluster: &mut ClusterFixture, instance: InstanceId) -> Option<InstanceId> {
+        cluster.done(Command::ChangeInstance(ChangeInstance {
+            project: PROJECT,
+            instance,
+            action: PowerAction::Stop,
+            force: false,
+            by_name: false,
+        }));
+        cluster.seen(instance, InstanceState::Stopped);
+        match next(&cluster.state, &Agents::default(), &mut || OperationId(1))? {
+            Command::ChangeRoom(Change::Grant(grants)) => {
+                assert_eq!(grants[0].host, CARD_HOST);
+                Some(grants[0].instance)
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_free_device_is_kept_for_a_vm_that_needs_two_only_if_a_turn_frees_the_other() {
+        for turn_s in [Some(3_600), None] {
+            let mut cluster = ClusterFixture::with_cards(turn_s);
+            let first = cluster.run_with_card("first");
+            let second = cluster.run_with_card("second");
+            let pair = cluster.queue_for_cards("pair", 2);
+            let single = cluster.queue_for_cards("single", 1);
+            let passing = turn_s.is_none().then_some(single);
+            assert_eq!(next_after_stop(&mut cluster, first), passing);
+            assert_eq!(next_after_stop(&mut cluster, second), Some(pair));
         }
     }
 }

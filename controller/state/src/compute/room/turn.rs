@@ -6,6 +6,7 @@ mod awaited;
 use nube_types::TimestampMs;
 use nube_types::limits::DEVICE_WARNING_MS;
 
+pub use self::awaited::expected_hosts;
 use super::grant;
 use crate::cluster::event::Note;
 use crate::cluster::problem;

@@ -1,9 +1,9 @@
 //! Finds the VMs whose devices others wait for. A device counts only for an instance that could run
 //! with it: one that can get to its host, and has the rest of its room there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use nube_types::{InstanceId, Mib, TimestampMs};
+use nube_types::{InstanceId, Mib, NodeId, TimestampMs};
 
 use crate::cluster::node::{NodeUse, device};
 use crate::cluster::operation::moves;
@@ -113,9 +113,31 @@ impl<'a> Pool<'a> {
     }
 }
 
-/// Returns the holders that others wait for. It plays through the queue in its order, and gives
-/// each instance the host on which the turns end first.
+/// A waiting instance gets its devices on this host, once these holders have gone.
+struct Handover {
+    waiting: InstanceId,
+    host: NodeId,
+    holders: Vec<InstanceId>,
+}
+
+/// Returns the holders that others wait for.
 pub(super) fn holders(state: &State) -> BTreeSet<InstanceId> {
+    let handovers = handovers(state).into_iter();
+    handovers.flat_map(|handover| handover.holders).collect()
+}
+
+/// Returns the host on which each waiting instance will get its devices. It leaves out an instance
+/// for which no end of a turn frees enough of them.
+pub fn expected_hosts(state: &State) -> BTreeMap<InstanceId, NodeId> {
+    let handovers = handovers(state).into_iter();
+    handovers
+        .map(|handover| (handover.waiting, handover.host))
+        .collect()
+}
+
+/// Plays through the queue in its order, and gives each instance the host on which the turns end
+/// first.
+fn handovers(state: &State) -> Vec<Handover> {
     let unserved = queue::in_order(state).filter_map(|waiting| {
         let name = waiting.device_need()?.name.as_str();
         moves::of_instance(state, waiting.id)
@@ -131,7 +153,7 @@ pub(super) fn holders(state: &State) -> BTreeSet<InstanceId> {
         pools.extend(hosts.map(|host| Pool::new(state, host, name)));
     }
 
-    let mut awaited = BTreeSet::new();
+    let mut planned_handovers = Vec::new();
     for (waiting, name) in unserved {
         let planned = grant::some_move(state, waiting);
         let options = pools.iter().enumerate().filter_map(|(position, pool)| {
@@ -144,9 +166,13 @@ pub(super) fn holders(state: &State) -> BTreeSet<InstanceId> {
         if let Some((position, after, departures)) =
             options.min_by_key(|(.., departures)| departures.last().copied())
         {
+            planned_handovers.push(Handover {
+                waiting: waiting.id,
+                host: after.host.facts.id,
+                holders: departures.into_iter().map(|(_, holder)| holder).collect(),
+            });
             pools[position] = after;
-            awaited.extend(departures.into_iter().map(|(_, holder)| holder));
         }
     }
-    awaited
+    planned_handovers
 }
