@@ -357,3 +357,12 @@ pub fn if_volumes_are_left_out(state: &State, id: InstanceId, copy: &str) {
         ));
     }
 }
+
+/// Returns the warnings that a step of a call adds.
+#[cfg(test)]
+pub fn collect(step: impl FnOnce()) -> Vec<String> {
+    WARNINGS.sync_scope(RefCell::default(), || {
+        step();
+        WARNINGS.with(RefCell::take)
+    })
+}

@@ -202,3 +202,29 @@ impl MaintenanceService for Service {
         Ok(Response::new(v1::ClaimRollResponse {}))
     }
 }
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::fixture::{CARD_HOST, ClusterFixture, NETWORK};
+
+    #[test]
+    fn an_evacuation_warns_of_each_vm_that_it_stops_for_its_device() {
+        let mut cluster = ClusterFixture::with_cards(None);
+        cluster.run_with_card("trainer");
+        let staying = cluster.run_with_card("stays");
+        cluster.launch("web", CARD_HOST.0, NETWORK, &[]);
+        cluster.done(Command::EvacuateNode(EvacuateNode {
+            node: CARD_HOST,
+            first_operation: OperationId(1),
+            is_cold: false,
+            staying: vec![Origin::Instance(staying)],
+        }));
+        let warnings = warning::collect(|| warn_of_device_users(&cluster.state, CARD_HOST));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(
+            warnings[0].starts_with("`default/trainer` has a device"),
+            "{warnings:?}"
+        );
+    }
+}

@@ -207,3 +207,24 @@ fn past_time(text: &str) -> Result<u64, String> {
     let zone = jiff::tz::TimeZone::system();
     nube_present::resource::identity::child::parse_past(text, crate::output::now_ms(), &zone)
 }
+
+#[cfg(test)]
+mod test {
+    use clap::CommandFactory;
+    use clap::error::ErrorKind;
+
+    use crate::args::Cli;
+
+    #[test]
+    fn a_class_has_a_time_zone_only_with_hours() {
+        let parse = |options: &str| {
+            let class = "os --roster roster.csv --image micro --limit 5 --ends 30d";
+            let line = format!("cloudctl class create {class} {options}");
+            Cli::command().try_get_matches_from(line.split(' '))
+        };
+        parse("--zone UTC --hours Mon,8-10").expect("it has hours");
+        let error = parse("--zone UTC").expect_err("it has no hours");
+        assert_eq!(error.kind(), ErrorKind::MissingRequiredArgument);
+        assert!(error.to_string().contains("--hours"), "{error}");
+    }
+}
