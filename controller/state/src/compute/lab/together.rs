@@ -8,6 +8,7 @@ use nube_types::{InstanceId, LabId, ProjectId};
 
 use super::change::{ChangeLab, LabEdit};
 use crate::billing::budget;
+use crate::cluster::event::Note;
 use crate::compute::instance;
 use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::sleep::{self, Request};
@@ -67,6 +68,10 @@ pub(crate) fn sleep_for_lesson(state: &mut State, instance: Instance) {
             if let Some(room) = &mut member.room {
                 room.resumes = room.is_vm;
             }
+            let note = Note::of_instance("instance.state", state, member.project, member.id);
+            state
+                .notes
+                .push(note.detail("it is put to sleep, because a lesson needs its memory"));
             instance::store(state, member);
         }
     }

@@ -127,6 +127,10 @@ fn a_vm_sleeps_for_a_lesson_and_resumes_after_it() {
     cloud.done(vacate(FIRST));
     assert_eq!(cloud.open_request(FIRST), Some(Request::SleepUntilWoken));
     cloud.assert_notified(FIRST, "a lesson needs its memory");
+    let events = Vec::from_iter(cloud.state().events.iter());
+    let event = events.last().expect("the launches have events");
+    assert_eq!(event.id, FIRST.to_string());
+    assert!(event.detail.contains("a lesson needs"), "{event:?}");
     cloud.answer(FIRST, true);
     cloud.refuses_grant(&[(SECOND, HOME)], "the room is gone");
     cloud.release(FIRST);
