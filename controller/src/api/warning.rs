@@ -14,7 +14,7 @@ use nube_proto::v1;
 use nube_state::command::RegisterImage;
 use nube_state::network::load_balancer::Options;
 use nube_state::network::network;
-use nube_state::storage::backup::protection;
+use nube_state::storage::backup::{Origin, protection};
 use nube_state::storage::image::UserDataSupport;
 use nube_state::storage::volume;
 use nube_state::{Datasource, DiskUse, Image, Instance, Outcome, State};
@@ -179,8 +179,29 @@ pub fn review_source(applied: &Applied<'_>, source: &str, copy: &str) {
     }
 }
 
+/// Warns of a backup that is crash-consistent. Unlike other copies, a backup wakes no VM.
+pub fn review_backup(state: &State, disk: Origin, disk_use: DiskUse) {
+    let user = match disk {
+        Origin::Instance(id) => Some(id),
+        Origin::Volume(id) => state
+            .volumes
+            .get(&id)
+            .and_then(|volume| volume.user(state))
+            .map(|attachment| attachment.instance),
+    };
+    let user = user.and_then(|id| state.instances.get(&id));
+    if disk_use == DiskUse::WrittenTo && user.is_some_and(Instance::is_asleep) {
+        add(
+            "the copy is only crash-consistent, as a power cut would leave the disk: its VM \
+             sleeps. For a complete copy, wake or stop it first",
+        );
+    } else {
+        if_crash_consistent(disk_use);
+    }
+}
+
 /// Warns if the guest could write to a disk while it was copied.
-pub fn if_crash_consistent(disk_use: DiskUse) {
+fn if_crash_consistent(disk_use: DiskUse) {
     if disk_use == DiskUse::WrittenTo {
         add(
             "the copy is only crash-consistent, as a power cut would leave the disk: no guest \
@@ -365,4 +386,26 @@ pub fn collect(step: impl FnOnce()) -> Vec<String> {
         step();
         WARNINGS.with(RefCell::take)
     })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK};
+
+    #[test]
+    fn the_backup_of_a_sleeping_vm_does_not_advise_a_guest_agent() {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
+        let mut state = cluster.state;
+        let review = |state: &State| {
+            collect(|| review_backup(state, Origin::Instance(id), DiskUse::WrittenTo)).concat()
+        };
+        assert!(review(&state).contains("qemu-guest-agent"));
+        state.instances.update(&id, |instance| {
+            instance.sleep.get_or_insert_default().last.is_asleep = true;
+        });
+        let text = review(&state);
+        assert!(text.contains("sleeps") && !text.contains("agent"), "{text}");
+    }
 }

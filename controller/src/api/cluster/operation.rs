@@ -29,7 +29,7 @@ fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Oper
     if operation.as_backup().is_some()
         && let Some(backup) = state.backups.get(&BackupId(operation.id.0))
     {
-        warning::if_crash_consistent(backup.disk_use);
+        warning::review_backup(state, backup.origin, backup.disk_use);
     }
     let message = storage::operation(state, operation, caller.sees_hosts());
     Ok(Response::new(message))
