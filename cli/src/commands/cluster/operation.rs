@@ -117,8 +117,9 @@ pub async fn follow_all(client: &Client, operations: &mut [Operation], wait: Wai
         .map(|operation| Report::new(&progress, operation))
         .collect();
     loop {
+        let wait_goes_on = operations.iter().any(is_running);
         for (report, operation) in reports.iter_mut().zip(&*operations) {
-            report.observe(operation);
+            report.observe(operation, wait_goes_on);
         }
         let Some(first) = operations.iter().find(|operation| is_running(operation)) else {
             return outcome(operations);
@@ -163,9 +164,9 @@ impl<'a> Report<'a> {
     }
 
     /// Updates the spinner, and prints a line for a new stage and every `LINE_EVERY`.
-    fn observe(&mut self, operation: &Operation) {
+    fn observe(&mut self, operation: &Operation, wait_goes_on: bool) {
         let stage = Some((operation.state(), operation.step()));
-        let line = summary(operation);
+        let line = progress_line(operation, wait_goes_on);
         let is_active = is_running(operation) && operation.step() != OperationStep::Queued;
         if is_active {
             let track = self
@@ -179,6 +180,16 @@ impl<'a> Report<'a> {
             self.progress.print(&format!("{}: {line}", self.name));
             (self.shown, self.shown_at) = (stage, Instant::now());
         }
+    }
+}
+
+/// Adds the cause of a failure while the wait goes on. At its end, [`outcome`] lists all causes.
+fn progress_line(operation: &Operation, wait_goes_on: bool) -> String {
+    match operation.state() {
+        OperationState::Failed if wait_goes_on => {
+            format!("{}: {}", summary(operation), operation.problem)
+        }
+        _ => summary(operation),
     }
 }
 
@@ -249,5 +260,12 @@ mod test {
         assert_eq!(summary(&operation), "copying, 64 MiB of 256 MiB, a to b");
         operation.set_state(OperationState::Succeeded);
         assert_eq!(summary(&operation), "succeeded, a to b");
+    }
+
+    #[test]
+    fn a_failure_is_explained_at_once_while_other_operations_run() {
+        let failed = sample("db", OperationState::Failed);
+        assert_eq!(progress_line(&failed, true), "failed: no host has room");
+        assert_eq!(progress_line(&failed, false), "failed");
     }
 }
