@@ -145,22 +145,24 @@ impl Reservations {
         total(&self.shortfalls_with(&room)) <= total(&self.shortfalls_with(&self.room))
     }
 
-    /// Returns whether the instance would wait in vain, because lessons need every host that could
-    /// take it.
-    fn is_shut_out(&self, state: &State, instance: &Instance) -> bool {
+    /// Returns a host that could take the instance, if lessons need every such host, so that the
+    /// instance would wait in vain.
+    fn shut_out_of(&self, state: &State, instance: &Instance) -> Option<NodeId> {
         let needs_firm_room = instance
             .room
             .as_ref()
             .is_some_and(|room| room.is_firm && !room.is_held);
         if !needs_firm_room || instance.desired == DesiredState::Deleted {
-            return false;
+            return None;
         }
         let size = instance.running_size();
         let mut hosts = state
             .hosts()
             .filter(|host| room::could_fit(host, size, instance.device_need()))
+            .map(|host| host.facts.id)
             .peekable();
-        hosts.peek().is_some() && hosts.all(|host| !self.admit(host.facts.id, size))
+        let first = *hosts.peek()?;
+        hosts.all(|host| !self.admit(host, size)).then_some(first)
     }
 
     /// Subtracts a planned firm instance from the host's room.
@@ -313,19 +315,24 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
         state
             .instances
             .get(id)
-            .is_some_and(|old| before.is_shut_out(state, old))
+            .is_some_and(|old| before.shut_out_of(state, old).is_some())
     };
     let mut instances = changed.instances_of(target_project(command, project), None);
-    match instances
-        .find(|instance| after.is_shut_out(&changed, instance) && !was_shut_out(&instance.id))
-    {
-        None => Ok(()),
-        Some(instance) => Err(status::no_capacity(format!(
-            "`{}` could never start: it cannot give way to lessons, and they have reserved the room that it \
-             needs; {INSTANCE_ADVICE}",
-            instance.name
-        ))),
-    }
+    let shut_out = instances.find_map(|instance| {
+        let host = after.shut_out_of(&changed, instance)?;
+        (!was_shut_out(&instance.id)).then_some((instance, host))
+    });
+    let Some((instance, host)) = shut_out else {
+        return Ok(());
+    };
+    // The refusal names the lesson that would lack room if the instance ran.
+    let mut if_running = Reservations::of(&changed);
+    if_running.take(host, instance.running_size());
+    let advice = format!(
+        "`{}` cannot give way to lessons, so it could never start; {INSTANCE_ADVICE}",
+        instance.name
+    );
+    check_change(&after, &if_running, project, &advice)
 }
 
 #[cfg(test)]

@@ -203,7 +203,9 @@ fn place_once(
         let decision = fleet.explain(request);
         let hosts = fleet.hosts().len();
         let lack = devices::missing_devices_error(fleet, request.driver);
-        refusal = lack.or_else(|| Some(no_capacity_error(&decision, hosts, validated, placed)));
+        let spares_lessons = !for_lessons.is_empty();
+        let error = || no_capacity_error(&decision, hosts, validated, placed, spares_lessons);
+        refusal = Some(lack.unwrap_or_else(error));
     };
     fleet.start_group();
     let wanted = (request, validated.names.len());
@@ -217,11 +219,13 @@ fn place_once(
 }
 
 /// Builds the error for a lack of capacity, after `placed` instances have found a host.
+/// `spares_lessons` means that hosts were left out, because lessons need their room.
 fn no_capacity_error(
     decision: &Decision,
     hosts: usize,
     validated: &ValidatedLaunch,
     placed: usize,
+    spares_lessons: bool,
 ) -> Status {
     let mut text = format!("no host can take a {}", validated.size.name);
     if placed > 0 {
@@ -232,6 +236,9 @@ fn no_capacity_error(
     }
     if !validated.volumes.is_empty() {
         text += " with these volumes";
+    }
+    if spares_lessons {
+        text += " beside the room of the week's lessons";
     }
     if hosts == 0 && validated.saved_memory.is_some() {
         return status::no_capacity(format!(
@@ -244,7 +251,7 @@ fn no_capacity_error(
         let offer = offer.unwrap_or_default();
         return status::no_capacity(format!("{text}: none is large enough{offer}"));
     }
-    if hosts == 0 && validated.volumes.is_empty() {
+    if hosts == 0 && validated.volumes.is_empty() && !spares_lessons {
         return status::no_capacity(format!("{text}: there are no hosts yet"));
     }
     let saved_mib = validated

@@ -192,12 +192,13 @@ fn a_server_that_lessons_would_shut_out_is_refused_or_warned_of() -> Result<()> 
     ctl(cloud, "--project school class open os --until 1h")?;
     school.await_servers("os", "RUNNING")?;
     ctl(cloud, "start guest")?;
-    refused_for(
+    let error = refused_for(
         cloud,
         "resize guest --type n1.small",
         EXHAUSTED,
         "could never start",
     )?;
+    assert!(error.contains("during the lesson"), "{error}");
     let size = "--vcpus 1 --memory 512M --disk 10G --price 0.01 --release-memory";
     ctl(cloud, &format!("type create s1.larger {size}"))?;
     ctl(cloud, "resize guest --type s1.larger")?;
@@ -278,7 +279,9 @@ fn a_server_that_keeps_its_memory_goes_to_a_host_that_no_lesson_needs() -> Resul
         "launch micro --type n1.micro --name web --wait running",
     )?;
     assert_eq!(json(cloud, "show web")?["node_name"], "node-2");
-    Ok(())
+    // Only the lesson's host has this much free.
+    let cause = "beside the room of the week's lessons";
+    refused_for(cloud, "launch micro --type n1.small", EXHAUSTED, cause).map(drop)
 }
 
 #[test]
