@@ -19,8 +19,14 @@ pub fn state_line(instance: &Instance) -> String {
     if is_paused(instance) {
         return "paused".to_owned();
     }
-    if instance.is_asleep() && instance.node_reachable {
-        return "asleep".to_owned();
+    let confirmation = match instance.state() {
+        InstanceState::Running if !instance.node_reachable => {
+            "; unconfirmed, its host is unreachable"
+        }
+        _ => "",
+    };
+    if instance.is_asleep() {
+        return format!("asleep{confirmation}");
     }
     let mut line = enum_word(instance.state().as_str_name(), "INSTANCE_STATE");
     let is_starting = matches!(
@@ -38,10 +44,7 @@ pub fn state_line(instance: &Instance) -> String {
     if instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Continued {
         line.push_str(", instant start");
     }
-    if !instance.node_reachable && instance.state() == InstanceState::Running {
-        line.push_str("; unconfirmed, its host is unreachable");
-    }
-    line
+    line + confirmation
 }
 
 pub fn size_line(instance: &Instance) -> String {

@@ -28,7 +28,12 @@ pub fn state(instance: &Instance) -> Value {
     match instance.state() {
         _ if is_paused(instance) => Value::new("paused", Tone::Bad),
         InstanceState::Running if !instance.node_reachable => {
-            Value::new("running?", Tone::Warning).detail("unconfirmed: its host is unreachable")
+            let last_known = if instance.is_asleep() {
+                "asleep?"
+            } else {
+                "running?"
+            };
+            Value::new(last_known, Tone::Warning).detail("unconfirmed: its host is unreachable")
         }
         InstanceState::Running if crate::room::is_waiting(instance) => {
             Value::new("pending", Tone::Busy)
@@ -434,5 +439,18 @@ mod test {
         assert_eq!(price_note(&instance), "");
         instance.sleep.get_or_insert_default().asleep = true;
         assert_eq!(price_note(&instance), "while it is awake");
+    }
+
+    #[test]
+    fn a_sleeping_instance_on_an_unreachable_host_is_not_shown_as_running() {
+        let mut instance = Instance::default();
+        instance.set_state(InstanceState::Running);
+        assert_eq!(state(&instance).text, "running?");
+        instance.sleep.get_or_insert_default().asleep = true;
+        assert_eq!(state(&instance).text, "asleep?");
+        assert_eq!(
+            state_line(&instance),
+            "asleep; unconfirmed, its host is unreachable"
+        );
     }
 }
