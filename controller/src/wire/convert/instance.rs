@@ -9,7 +9,7 @@ use nube_state::compute::instance::behavior::Behavior;
 use nube_state::compute::instance::keys::{self, KeyState};
 use nube_state::compute::instance::sleep::{Request, Sleep};
 use nube_state::identity::child::{self, Child};
-use nube_state::storage::{restore, snapshot};
+use nube_state::storage::{loss, restore, snapshot};
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
 
@@ -114,7 +114,7 @@ fn memory_snapshot<'a>(
 }
 
 /// Adds what the stored reason cannot say, because it changes later: the newest backup of a lost
-/// instance, or that the limit which stopped an instance has ended.
+/// instance or a missing disk, or that the limit which stopped an instance has ended.
 fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
     let name = &instance.name;
     match Reason::parse(&instance.reason) {
@@ -134,6 +134,11 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                 },
             };
             format!("its host {host} was removed for ever, and its disk with it; {advice}")
+        }
+        Reason::DiskMissing { .. } if instance.desired == DesiredState::Stopped => {
+            loss::explanation(state, instance).unwrap_or_else(|| {
+                format!("it no longer lacks a disk; `cloudctl start {name}` starts it")
+            })
         }
         Reason::HostLost
             if instance.failover.is_some()
@@ -324,4 +329,41 @@ pub fn inherited_behavior(source: Option<Behavior>) -> Option<v1::InstanceBehavi
             ..source
         })
     })
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::Command;
+    use nube_state::storage::backup::Origin;
+    use nube_types::NodeId;
+
+    use super::*;
+    use crate::fixture::{self, ClusterFixture, NETWORK};
+
+    #[test]
+    fn the_advice_for_a_missing_disk_follows_the_state() {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
+        cluster.raise_version(4);
+        for exists in [true, false] {
+            let presence = loss::Presence {
+                disk: Origin::Instance(id),
+                version: 1,
+                exists,
+            };
+            cluster.done(Command::ReportDisks(NodeId(1), 1, vec![presence]));
+        }
+        let mut changed = cluster.instance(id).clone();
+        assert!(
+            changed.reason.contains("`cloudctl restore web "),
+            "{changed:?}"
+        );
+
+        changed.name = fixture::name("shop");
+        let reason = reason_with_advice(&cluster.state, &changed);
+        assert!(reason.contains("`cloudctl restore shop "), "{reason}");
+        changed.own_disk = Some(loss::OwnDisk::Made);
+        let reason = reason_with_advice(&cluster.state, &changed);
+        assert!(reason.contains("`cloudctl start shop`"), "{reason}");
+    }
 }
