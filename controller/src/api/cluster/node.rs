@@ -10,13 +10,25 @@ use nube_types::limits::NODE_LABELS_MAX;
 use tonic::{Request, Response};
 
 use crate::api::mutate::{self, mutate};
-use crate::api::resolve;
+use crate::api::{resolve, warning};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, page, status};
 
 pub struct Service {
     pub context: SharedContext,
+}
+
+/// Warns that a host which is opened during its maintenance does not get its residents back.
+fn warn_of_lost_return(host: &nube_state::Node) {
+    let maintenance = host.maintenance.as_deref();
+    if maintenance.is_some_and(|maintenance| !maintenance.residents.is_empty()) {
+        let name = &host.facts.name;
+        warning::add(format!(
+            "this ends the maintenance of {name}, and unlike `cloudctl node maintain {name} --done` \
+             moves nothing back; `cloudctl move INSTANCE --to {name}` does that"
+        ));
+    }
 }
 
 impl Service {
@@ -52,8 +64,11 @@ impl Service {
     ) -> Reply<v1::Node> {
         let (permit, change) = mutate::take(request)?;
         let set = |state: &State| {
-            let id = resolve::node(state, &change.node)?.facts.id;
-            Ok(Command::SetNodeDrained(id, drained))
+            let host = resolve::node(state, &change.node)?;
+            if !drained {
+                warn_of_lost_return(host);
+            }
+            Ok(Command::SetNodeDrained(host.facts.id, drained))
         };
         let done = mutate(&self.context, &change, &permit, set).await?;
         self.show(&done.state, &change.node)
@@ -154,5 +169,32 @@ impl NodeService for Service {
         };
         let done = mutate(&self.context, &change, &permit, set).await?;
         self.show(&done.state, &change.node)
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::command::EvacuateNode;
+    use nube_types::OperationId;
+
+    use super::*;
+    use crate::fixture::{CARD_HOST, ClusterFixture, NETWORK};
+
+    #[test]
+    fn opening_a_host_in_maintenance_warns_that_nothing_moves_back() {
+        let warnings = |state: &State| {
+            let host = state.nodes.get(&CARD_HOST).expect("it is registered");
+            warning::collect(|| warn_of_lost_return(host)).concat()
+        };
+        let mut cluster = ClusterFixture::with_cards(None);
+        cluster.launch("web", CARD_HOST.0, NETWORK, &[]);
+        assert_eq!(warnings(&cluster.state), "");
+        cluster.done(Command::BeginMaintenance(EvacuateNode {
+            node: CARD_HOST,
+            first_operation: OperationId(1),
+            is_cold: false,
+            staying: Vec::new(),
+        }));
+        assert!(warnings(&cluster.state).contains("moves nothing back"));
     }
 }
