@@ -1,6 +1,7 @@
 //! Converts between the state and the scheduler, and presents placement explanations with or
 //! without host names.
 
+pub mod deleted_files;
 pub mod devices;
 pub mod fleet;
 pub mod lessons;

@@ -13,6 +13,7 @@ use crate::api::mutate::{self, mutate};
 use crate::api::{resolve, warning};
 use crate::auth;
 use crate::context::SharedContext;
+use crate::placement::deleted_files;
 use crate::wire::{Reply, convert, page, status};
 
 pub struct Service {
@@ -40,7 +41,8 @@ impl Service {
     fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
         let health = self.context.agents.health(node.facts.id);
         let mut message = convert::node(state, node);
-        message.problems.extend(health.problems);
+        let problems = deleted_files::with_names(state, node.facts.id, health.problems);
+        message.problems.extend(problems);
         message.capabilities = health.capabilities;
         for reported in health.pci_devices.unwrap_or_default() {
             let is_same = |offered: &&mut v1::PciDevice| {

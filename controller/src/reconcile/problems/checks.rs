@@ -18,6 +18,7 @@ use rustls::pki_types::pem::PemObject;
 use super::{Findings, data};
 use crate::context::Context;
 use crate::loops;
+use crate::placement::deleted_files;
 use crate::placement::lessons::{self, Reservations};
 use crate::wire::convert;
 
@@ -56,7 +57,8 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
                 .push(outage);
         }
     }
-    for (project, finding) in data::project_findings(state) {
+    let deleted = data::deleted_file_findings(state, |node| context.agents.health(node).problems);
+    for (project, finding) in data::project_findings(state).chain(deleted) {
         findings.entry(Some(project)).or_default().push(finding);
     }
     for claim in failing_names(state) {
@@ -115,13 +117,13 @@ fn is_on_silent_host(state: &State, instance: &Instance) -> bool {
 /// Returns the hosts and instances for the checks. It converts only the instances that a check could
 /// object to, because a cluster may have very many.
 fn load(context: &Context, state: &State) -> Load {
-    let with_problems = |host: &nube_state::Node| v1::Node {
-        problems: [
-            context.agents.health(host.facts.id).problems,
-            convert::room::problems(host),
-        ]
-        .concat(),
-        ..convert::node(state, host)
+    let with_problems = |host: &nube_state::Node| {
+        let reported = context.agents.health(host.facts.id).problems;
+        let reported = deleted_files::with_names(state, host.facts.id, reported);
+        v1::Node {
+            problems: [reported, convert::room::problems(host)].concat(),
+            ..convert::node(state, host)
+        }
     };
     let is_suspect = |instance: &&Instance| match instance.state {
         InstanceState::Running => {

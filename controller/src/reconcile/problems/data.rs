@@ -1,12 +1,15 @@
-//! The problems of missing disks, of stray copies, and of servers that could not be restored.
+//! The problems of missing and deleted disks, of stray copies, and of servers that could not be restored.
 
 use nube_present::health::{Check, upkeep};
+use nube_proto::v1::HostProblem;
 use nube_state::billing::account::project_name;
 use nube_state::cluster::problem::{Finding, Severity};
 use nube_state::storage::backup::{Origin, protection};
 use nube_state::storage::{loss, stray};
 use nube_state::{DesiredState, HostFailurePolicy, Instance, State};
-use nube_types::ProjectId;
+use nube_types::{NodeId, ProjectId};
+
+use crate::placement::deleted_files;
 
 /// Returns the disks as `PROJECT/NAME`.
 fn names(state: &State, disks: impl Iterator<Item = Origin>) -> Vec<String> {
@@ -89,4 +92,47 @@ pub fn project_findings(state: &State) -> impl Iterator<Item = (ProjectId, Findi
         };
         Some((project, finding))
     })
+}
+
+/// Returns a finding for each server that runs on a deleted file.
+pub fn deleted_file_findings(
+    state: &State,
+    problems_of: impl Fn(NodeId) -> Vec<HostProblem>,
+) -> Vec<(ProjectId, Finding)> {
+    let hosts = state.hosts().map(|host| host.facts.id);
+    let users = hosts.flat_map(|node| deleted_files::users(state, node, &problems_of(node)));
+    let with_finding = |instance: &Instance| {
+        let finding = Finding {
+            name: format!("deleted disk of {}", instance.name),
+            severity: Severity::Failure,
+            cause: "the file of one of its disks was deleted on its host".to_owned(),
+            affected: String::new(),
+            next_step: "copy its data out now, because it is gone when the server stops".to_owned(),
+            commands: Vec::new(),
+        };
+        (instance.project, finding)
+    };
+    users.map(with_finding).collect()
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
+
+    #[test]
+    fn the_owner_of_a_server_on_a_deleted_file_is_warned() {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("db", 1, NETWORK, &[]);
+        let problem = HostProblem {
+            check: "deleted disks".to_owned(),
+            cause: format!("these guests run on disks whose files were deleted: {id}"),
+            ..HostProblem::default()
+        };
+        let findings = deleted_file_findings(&cluster.state, |_| vec![problem.clone()]);
+        let names = findings
+            .iter()
+            .map(|(project, finding)| (*project, finding.name.as_str()));
+        assert_eq!(Vec::from_iter(names), [(PROJECT, "deleted disk of db")]);
+    }
 }

@@ -318,6 +318,8 @@ fn a_shortened_file_replaces_no_backup_and_an_open_one_blocks_no_recovery() -> R
         "truncate --size 0 {file}; rm {data}/volumes/*.raw"
     ))?;
     shows(cloud, "status", "they are missing")?;
+    shows(cloud, "node show node-1", "default/db")?;
+    refuses(cloud, "stop db", "whose file was deleted")?;
     ctl(cloud, "node recover node-1 --yes")?;
     ctl(cloud, "start cut --wait")?;
     assert_eq!(read(cloud)?, "backed-up backed-up");
