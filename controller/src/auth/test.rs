@@ -1,8 +1,9 @@
 //! Tests of method rules and authorization decisions.
 
 use nube_state::command::{CreateAccessKey, CreatePrincipal, CreateProject, InitCluster, SetRole};
-use nube_state::{Command, Envelope, Outcome, apply};
-use nube_types::{NetworkId, TimestampMs};
+use nube_state::network::published_name::PublishedName;
+use nube_state::{AddressTarget, Command, Envelope, Outcome, apply};
+use nube_types::{InstanceId, NetworkId, PublishedNameId, TimestampMs};
 
 use super::secret::Secret;
 use super::*;
@@ -233,12 +234,55 @@ fn a_session_token_opens_only_unchanged_and_in_its_own_cluster() {
 #[test]
 fn a_role_that_returns_begins_another_visit() {
     let mut state = context();
-    let visitor = visit::Visitor::Key(AccessKeyId(4));
+    let visitor = visit::Visitor::Key(AccessKeyId(4), None);
     let before = visitor.text(&state);
     state
         .principals
         .update(&PrincipalId(4), |principal| principal.revision += 2);
     assert_ne!(visitor.text(&state), before);
+}
+
+#[test]
+fn a_logout_ends_only_the_visits_of_its_session() {
+    let (mut state, secret) = (context(), Secret::new([1; 32]));
+    let name = PublishedName {
+        id: PublishedNameId(1),
+        project: OTHER,
+        name: "web.example.com".to_owned(),
+        network: NetworkId(2),
+        target: AddressTarget::Instance(InstanceId(1)),
+        port: 80,
+        created_at: state.time,
+        revision: 0,
+        options: None,
+    };
+    let (opened, header) = log_in(&state, &secret);
+    let (_, other_header) = log_in(&state, &secret);
+    let in_session =
+        |header: &str| session::from_header(&secret, CLUSTER, header).expect("its own");
+    let visits = [in_session(&header), in_session(&other_header), key(4)].map(|credentials| {
+        let caller = check(&state, Rule::SignedIn, &credentials, None, None).expect("a member");
+        let visitor = visit::Visitor::from_caller(&caller).expect("a visitor");
+        let ticket = visit::ticket(&secret, &state, &name, visitor);
+        ticket.split('.').next().expect("a visit").to_owned()
+    });
+    let validity = |state: &State| {
+        visits
+            .each_ref()
+            .map(|text| visit::is_still_valid(state, text))
+    };
+    state.published_names.put(name);
+    assert_eq!(validity(&state), [true, true, true]);
+
+    let logout = Envelope {
+        request: None,
+        at: TimestampMs(1_000),
+        actor: String::new(),
+        source: None,
+        command: Command::EndSession(AccessKeyId(4), opened),
+    };
+    apply(&mut state, 90, &logout);
+    assert_eq!(validity(&state), [false, true, true]);
 }
 
 #[test]

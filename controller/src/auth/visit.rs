@@ -3,16 +3,19 @@
 //!
 //! ```text
 //! visit  = NAME-KIND_REVISION-ID-LOGIN-END
+//! LOGIN  = a number, or for a session ID_ISSUED_EXPIRY
 //! ticket = VISIT.DEADLINE.MAC
 //! ```
 //!
-//! The ids are hexadecimal, and the two times are Unix seconds. The MAC is HMAC-SHA256 of what
-//! precedes its dot, in capital hexadecimal digits. `agent/src/proxy/login.cfg` reads this format.
+//! `END` and `DEADLINE` are Unix seconds, and the other numbers are hexadecimal. The MAC is
+//! HMAC-SHA256 of what precedes its dot, in capital hexadecimal digits. `agent/src/proxy/login.cfg`
+//! reads this format, and a visit must fit a key of the table `visits` in `haproxy.cfg` beside it.
 
+use nube_state::identity::session::Session;
 use nube_state::network::published_name::PublishedName;
 use nube_state::{AccessRole, State};
 use nube_types::limits::{NAME_TICKET_SECONDS, NAME_VISIT_HOURS};
-use nube_types::{AccessKeyId, PrincipalId, PublishedNameId};
+use nube_types::{AccessKeyId, PrincipalId, PublishedNameId, TimestampMs};
 use ring::hmac;
 
 use super::secret::Secret;
@@ -24,7 +27,8 @@ const HOUR_SECONDS: u64 = 3_600;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visitor {
     Login(PrincipalId, u64),
-    Key(AccessKeyId),
+    /// The visit also ends with the session, if one stands for the key.
+    Key(AccessKeyId, Option<Session>),
     /// The number of an operator's certificate.
     Certificate(u64),
 }
@@ -34,7 +38,7 @@ impl Visitor {
         let login = caller.principal.zip(caller.login);
         login
             .map(|(person, login)| Self::Login(person, login))
-            .or(caller.access_key.map(Self::Key))
+            .or(caller.access_key.map(|key| Self::Key(key, caller.session)))
             .or(caller.certificate.map(Self::Certificate))
     }
 
@@ -42,9 +46,10 @@ impl Visitor {
     pub fn may_open(self, state: &State, name: &PublishedName) -> bool {
         let credentials = match self {
             Self::Login(person, login) => Credentials::Login(person, login),
-            Self::Key(id) => match state.access_keys.get(&id) {
-                Some(key) => Credentials::Token(id, key.secret_hash),
-                None => return false,
+            Self::Key(id, session) => match (state.access_keys.get(&id), session) {
+                (Some(key), Some(session)) => Credentials::Session(id, key.secret_hash, session),
+                (Some(key), None) => Credentials::Token(id, key.secret_hash),
+                (None, _) => return false,
             },
             Self::Certificate(number) => {
                 return nube_state::cluster::operator::is_valid(state, number);
@@ -60,17 +65,18 @@ impl Visitor {
     pub(super) fn text(self, state: &State) -> String {
         let principal = match self {
             Self::Login(person, _) => Some(person),
-            Self::Key(key) => state.access_keys.get(&key).map(|key| key.principal),
+            Self::Key(key, _) => state.access_keys.get(&key).map(|key| key.principal),
             Self::Certificate(_) => None,
         };
         let principal = principal.and_then(|id| state.principals.get(&id));
         let revision = principal.map_or(0, |principal| principal.revision);
         let (kind, id, login) = match self {
-            Self::Login(person, login) => ("login", person.0, login),
-            Self::Key(key) => ("key", key.0, 0),
-            Self::Certificate(number) => ("operator", number, 0),
+            Self::Login(person, login) => ("login", person.0, format!("{login:x}")),
+            Self::Key(key, Some(session)) => ("session", key.0, session_text(session)),
+            Self::Key(key, None) => ("key", key.0, "0".to_owned()),
+            Self::Certificate(number) => ("operator", number, "0".to_owned()),
         };
-        format!("{kind}_{revision:x}-{id:x}-{login:x}")
+        format!("{kind}_{revision:x}-{id:x}-{login}")
     }
 }
 
@@ -92,15 +98,37 @@ pub fn ticket(secret: &Secret, state: &State, name: &PublishedName, visitor: Vis
     format!("{signed}.{mac}")
 }
 
+fn number(digits: &str) -> Option<u64> {
+    u64::from_str_radix(digits, 16).ok()
+}
+
+fn session_text(session: Session) -> String {
+    format!(
+        "{:x}_{:x}_{:x}",
+        session.id, session.issued, session.expires_at.0
+    )
+}
+
+fn parse_session(text: &str) -> Option<Session> {
+    let [id, issued, expires_at] = Vec::from_iter(text.split('_'))[..] else {
+        return None;
+    };
+    Some(Session {
+        id: number(id)?,
+        issued: number(issued)?,
+        expires_at: TimestampMs(number(expires_at)?),
+    })
+}
+
 fn parse(visit: &str) -> Option<(PublishedNameId, Visitor)> {
     let [name, kind, id, login, _end] = Vec::from_iter(visit.split('-'))[..] else {
         return None;
     };
-    let number = |digits| u64::from_str_radix(digits, 16).ok();
     let (kind, _revision) = kind.split_once('_')?;
     let visitor = match kind {
         "login" => Visitor::Login(PrincipalId(number(id)?), number(login)?),
-        "key" => Visitor::Key(AccessKeyId(number(id)?)),
+        "session" => Visitor::Key(AccessKeyId(number(id)?), Some(parse_session(login)?)),
+        "key" => Visitor::Key(AccessKeyId(number(id)?), None),
         "operator" => Visitor::Certificate(number(id)?),
         _ => return None,
     };
