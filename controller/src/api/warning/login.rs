@@ -1,6 +1,8 @@
 //! Warnings about published names whose login would not protect them.
 
 use nube_proto::v1;
+use nube_state::cluster::secret::ChangeSecret;
+use nube_state::identity::person::change::ChangePerson;
 use nube_state::network::proxy;
 use nube_state::network::published_name::{self, PublishedName};
 use nube_state::{Command, State};
@@ -59,17 +61,37 @@ pub fn if_name_bypasses_login(state: &State, published: &PublishedName) -> bool 
     true
 }
 
-/// Warns of a revocation that the proxy cannot learn of, because its host's agent does not answer.
-pub fn if_revocation_waits(state: &State, command: &Command) {
-    let may_revoke = matches!(
+/// Returns whether the command may end a role or credentials, on which a visit may depend.
+fn may_revoke(command: &Command) -> bool {
+    matches!(
         command,
         Command::SetRole(_)
             | Command::DeletePrincipal(..)
             | Command::DeleteAccessKey(..)
+            | Command::RotateAccessKey(..)
+            | Command::EndSession(..)
+            | Command::RevokeOperatorCertificates(_)
             | Command::SetSeatPeople(..)
-    );
+            | Command::RemoveSeat(..)
+            | Command::Reseat(..)
+            | Command::ChangePerson(
+                _,
+                ChangePerson::LogOut(_)
+                    | ChangePerson::Credentials(_)
+                    | ChangePerson::ResetCodes
+                    | ChangePerson::LockForReset(_)
+            )
+            | Command::ChangeSecret(ChangeSecret::Rotate {
+                is_after_leak: true,
+                ..
+            })
+    )
+}
+
+/// Warns of a revocation that the proxy cannot learn of, because its host's agent does not answer.
+pub fn if_revocation_waits(state: &State, command: &Command) {
     let edge = proxy::settings(state).and_then(|settings| state.nodes.get(&settings.edge));
-    if may_revoke
+    if may_revoke(command)
         && edge.is_some_and(|edge| !edge.reachable)
         && state
             .published_names
@@ -80,5 +102,27 @@ pub fn if_revocation_waits(state: &State, command: &Command) {
             "the proxy's host does not answer, so open visits to names with a login go on until it \
              does; to end them now, stop those instances",
         );
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_types::PrincipalId;
+
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_seat_or_a_login_is_a_revocation_and_a_reset_link_is_not() {
+        let of_person = |change| Command::ChangePerson(PrincipalId(1), change);
+        for command in [
+            Command::RemoveSeat(ProjectId(1)),
+            Command::Reseat(ProjectId(1), String::new(), Vec::new()),
+            of_person(ChangePerson::LockForReset(1)),
+            of_person(ChangePerson::ResetCodes),
+            of_person(ChangePerson::LogOut(1)),
+        ] {
+            assert!(may_revoke(&command), "{command:?}");
+        }
+        assert!(!may_revoke(&of_person(ChangePerson::PrintReset(1))));
     }
 }
