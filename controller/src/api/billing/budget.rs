@@ -266,6 +266,8 @@ impl BudgetService for Service {
     async fn set_budget(&self, request: Request<v1::SetBudgetRequest>) -> Reply<v1::Budget> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
+        // A stale view would bring back earlier thresholds, and accept an outdated etag.
+        self.context.read().await?;
         let set = |state: &State| {
             Ok(Command::SetBudget(
                 project,

@@ -269,6 +269,8 @@ impl InstanceService for Service {
         request: Request<v1::SetTimetableRequest>,
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
+        // The running lesson keeps its end, which must not come from a stale view.
+        self.context.read().await?;
         let find = |state: &State| {
             resolve::instance(state, permit.project, &change.instance).map(|instance| instance.id)
         };
@@ -352,6 +354,8 @@ impl InstanceService for Service {
         request: Request<v1::UpdateInstanceRequest>,
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
+        // On a stale view, a new behavior could look like the present one, and be left out.
+        self.context.read().await?;
         let command =
             |state: &State| update::command(&self.context, state, permit.project, &change);
         let done = mutate(&self.context, &change, &permit, command).await?;

@@ -214,6 +214,8 @@ impl ProjectService for Service {
         let requested = change
             .quota
             .ok_or_else(|| status::invalid("quota", "required"))?;
+        // An omitted limit keeps its stored value, which must not come from a stale view.
+        self.context.read().await?;
         let set = |state: &State| {
             let project = resolve::project(state, &change.project)?;
             if !change.fields.is_empty() {

@@ -12,6 +12,7 @@ use nube_proto::v1;
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::project_service_client::ProjectServiceClient;
 use nube_proto::v1::watch_service_client::WatchServiceClient;
 use tonic::Code;
 
@@ -81,6 +82,36 @@ fn storm(cloud: &Cloud, kill_leader: bool) -> anyhow::Result<usize> {
     Ok(accepted.into_inner())
 }
 
+/// Sets two limits in turn, each time at the next controller, which may lag behind the last one.
+async fn partial_updates_keep_each_other(api: &Api) -> anyhow::Result<()> {
+    let mut channels = Vec::new();
+    for number in 0..api.count() {
+        channels.push(api.connect(number).await?);
+    }
+    let mut channels = channels.into_iter().cycle();
+    let mut set = async |field: &str, limit: u64| -> anyhow::Result<v1::Quota> {
+        let request = api.request(v1::SetProjectQuotaRequest {
+            request_id: uuid::Uuid::new_v4().to_string(),
+            project: "small".to_owned(),
+            quota: Some(v1::Quota {
+                ssh_keys: limit,
+                images: limit,
+                ..Default::default()
+            }),
+            fields: vec![field.to_owned()],
+        })?;
+        let mut client = ProjectServiceClient::new(channels.next().context("a controller")?);
+        let project = client.set_project_quota(request).await?.into_inner();
+        project.quota.context("a quota")
+    };
+    for limit in 10..30 {
+        set("ssh_keys", limit).await?;
+        let quota = set("images", limit).await?;
+        assert_eq!((quota.ssh_keys, quota.images), (limit, limit));
+    }
+    Ok(())
+}
+
 #[test]
 #[ignore = "suite identity"]
 fn a_hundred_parallel_launches_at_a_quota_of_ten_make_exactly_ten() -> anyhow::Result<()> {
@@ -93,6 +124,8 @@ fn a_hundred_parallel_launches_at_a_quota_of_ten_make_exactly_ten() -> anyhow::R
     let image = nube_harness::micro_image()?;
     let image = image.to_str().context("a UTF-8 path")?;
     cloud.ctl(&["--project", "small", "image", "import", image])?;
+    let api = Api::operator(&cloud)?;
+    tokio::runtime::Runtime::new()?.block_on(partial_updates_keep_each_other(&api))?;
     for kill_leader in [false, true] {
         assert_eq!(
             storm(&cloud, kill_leader)?,
