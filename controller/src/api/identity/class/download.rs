@@ -148,7 +148,7 @@ pub fn start(
     tokio::spawn(async move {
         let _share = share;
         let result = job.run().await;
-        job.download.conclude(result).await;
+        job.download.conclude(result);
     });
     Ok(parts)
 }

@@ -24,6 +24,8 @@ pub struct Download {
     /// `None` for a single file.
     archive: Option<Archive>,
     parts: mpsc::Sender<Result<Part, Status>>,
+    /// A place in `parts`, so that an error need not wait for a client that has stopped reading.
+    place_for_error: mpsc::OwnedPermit<Result<Part, Status>>,
     has_stalled: bool,
 }
 
@@ -42,10 +44,12 @@ fn archive_fault(error: std::io::Error) -> Status {
 impl Download {
     /// Returns a download, and the stream that its client reads.
     pub fn new(is_archive: bool) -> (Self, BoxStream<Part>) {
-        let (parts, queue) = mpsc::channel(1);
+        let (parts, queue) = mpsc::channel(2);
+        let place_for_error = parts.clone().try_reserve_owned();
         let download = Self {
             archive: is_archive.then(Archive::new),
             parts,
+            place_for_error: place_for_error.expect("a new channel has room"),
             has_stalled: false,
         };
         (download, Box::pin(ReceiverStream::new(queue)))
@@ -57,10 +61,9 @@ impl Download {
     }
 
     /// Passes an error on, without which a cut download would look complete.
-    pub async fn conclude(self, result: Result<(), Status>) {
+    pub fn conclude(self, result: Result<(), Status>) {
         if let Err(error) = result {
-            // The client may have left.
-            drop(self.parts.send(Err(error)).await);
+            self.place_for_error.send(Err(error));
         }
     }
 
@@ -193,5 +196,26 @@ impl Download {
             ..Part::default()
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use futures::StreamExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_download_ends_without_its_client_who_still_gets_the_error() {
+        let (mut download, mut parts) = Download::new(false);
+        download.send_name("notes").await.expect("it is queued");
+        let result = download.write(Bytes::from_static(b"text")).await;
+        download.conclude(result);
+
+        let first = parts.next().await.expect("a part").expect("the name");
+        assert_eq!(first.name, "notes");
+        let error = parts.next().await.expect("a part").expect_err("a stall");
+        assert_eq!(error.code(), tonic::Code::Aborted);
+        assert!(parts.next().await.is_none());
     }
 }

@@ -73,7 +73,7 @@ pub async fn download(
             download.finish(left_out).await
         };
         let result = sending.await;
-        download.conclude(result).await;
+        download.conclude(result);
     });
     Ok(parts)
 }
