@@ -2,6 +2,7 @@
 
 mod pack;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -9,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use nube_client::class as calls;
 use nube_client::error::{Context, Error, Result};
 use nube_proto::v1::{HandOutRequest, Handout, WithdrawHandoutRequest};
+use nube_types::Queue;
 use nube_types::limits::HANDOUT_BYTES_MAX;
-use tokio::sync::Semaphore;
 
 use super::{path, students_field, tab, with_problems};
 use crate::action::Done;
@@ -18,8 +19,13 @@ use crate::route::Route;
 use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table};
 use crate::visit::Visit;
 
-/// Limits the uploads at a time, because each is held in memory together with its archive.
-static UPLOADS: Semaphore = Semaphore::const_new(4);
+const UPLOAD_SLOTS: usize = 2;
+/// Further slots, which only a project without any may take.
+const UPLOAD_SPARE_SLOTS: usize = 2;
+/// Limits the uploads at a time, because each is held in memory together with its archive. Slots
+/// are shared out by the project's id.
+static UPLOADS: LazyLock<Queue<String>> =
+    LazyLock::new(|| Queue::new(UPLOAD_SLOTS, UPLOAD_SPARE_SLOTS));
 /// The largest handout arrives in this time at 1 Mbit/s.
 const UPLOAD_MAX: Duration = Duration::from_secs(10 * 60);
 const EFFECT: &str = "A stopped or sleeping server gets the files when it next runs, and every server again after \
@@ -95,7 +101,7 @@ async fn upload(visit: Visit, body: Body) -> Result<Response> {
         return Err(calls::too_large_to_hand_out());
     }
     let receiving = async {
-        let turn = UPLOADS.acquire().await.context("upload")?;
+        let turn = UPLOADS.take(visit.who.project_id.clone()).await;
         let file = to_bytes(body, HANDOUT_BYTES_MAX as usize).await;
         Ok::<_, Error>((
             turn,
@@ -145,4 +151,19 @@ async fn withdraw(visit: Visit) -> Result<Done> {
         path(&class.name, "/handouts"),
         "Withdrew the handout.",
     ))
+}
+
+#[cfg(test)]
+mod test {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn one_project_cannot_take_all_upload_slots() {
+        let take = |project: &str| UPLOADS.take(project.to_owned()).now_or_never();
+        let turns = Vec::from_iter((0..10).filter_map(|_| take("busy")));
+        assert_eq!(turns.len(), UPLOAD_SLOTS);
+        assert!(take("other").is_some());
+    }
 }
