@@ -397,7 +397,11 @@ function clearBusy() {
  * @param {File} file
  */
 function upload(from, file) {
-  const query = new URLSearchParams({ source: file.name, size: String(file.size) });
+  const query = new URLSearchParams({
+    source: file.name,
+    size: String(file.size),
+    modified: String(file.lastModified),
+  });
   for (const [name, value] of new FormData(from)) query.append(name, String(value));
   const status = from.querySelector(".file-input [role=status]");
   const sending = new XMLHttpRequest();

@@ -17,7 +17,7 @@ use super::{path, students_field, tab, with_problems};
 use crate::action::Done;
 use crate::route::Route;
 use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table};
-use crate::visit::Visit;
+use crate::visit::{Visit, now_ms};
 
 const UPLOAD_SLOTS: usize = 2;
 /// Further slots, which only a project without any may take.
@@ -115,7 +115,10 @@ async fn upload(visit: Visit, body: Body) -> Result<Response> {
 
     let name = visit.get("source");
     let unpacks = !visit.is_checked("keeps_zip");
-    let packing = tokio::task::spawn_blocking(move || pack::archive(&name, &file, unpacks));
+    // With the file's own time, a repeated submission has the same archive, and so the same id.
+    let modified_ms = visit.get("modified").parse().unwrap_or_else(|_| now_ms());
+    let packing =
+        tokio::task::spawn_blocking(move || pack::archive(&name, &file, modified_ms, unpacks));
     let (name, archive) = packing.await.context("pack")??;
     let request = HandOutRequest {
         request_id: visit.request_id_of(&blake3::hash(&archive).to_string()),

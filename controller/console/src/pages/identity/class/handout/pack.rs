@@ -9,12 +9,14 @@ use nube_client::error::{Context, Error, Result};
 use nube_types::limits::HANDOUT_BYTES_MAX;
 use tar::{Builder, EntryType, Header};
 
-use crate::visit::now_ms;
-
 /// macOS adds this folder to its ZIP files.
 const RESOURCE_FORKS: &str = "__MACOSX";
 
-struct Archive(Builder<Vec<u8>>);
+struct Archive {
+    builder: Builder<Vec<u8>>,
+    /// Every entry gets this time.
+    modified_ms: u64,
+}
 
 impl Archive {
     /// Adds a file, or a folder if there is no data.
@@ -28,13 +30,13 @@ impl Archive {
         });
         header.set_uid(0);
         header.set_gid(0);
-        header.set_mtime(now_ms() / 1000);
+        header.set_mtime(self.modified_ms / 1000);
         let data = data.unwrap_or_default();
         header.set_size(data.len() as u64);
-        self.0
+        self.builder
             .append_data(&mut header, path, data)
             .context(format!("`{}`", path.display()))?;
-        match self.0.get_ref().len() as u64 > HANDOUT_BYTES_MAX {
+        match self.builder.get_ref().len() as u64 > HANDOUT_BYTES_MAX {
             true => Err(too_large_to_hand_out()),
             false => Ok(()),
         }
@@ -85,8 +87,16 @@ impl Archive {
 }
 
 /// Returns the handout's name and its archive.
-pub fn archive(file_name: &str, file: &[u8], unpacks_zip: bool) -> Result<(String, Vec<u8>)> {
-    let mut archive = Archive(Builder::new(Vec::new()));
+pub fn archive(
+    file_name: &str,
+    file: &[u8],
+    modified_ms: u64,
+    unpacks_zip: bool,
+) -> Result<(String, Vec<u8>)> {
+    let mut archive = Archive {
+        builder: Builder::new(Vec::new()),
+        modified_ms,
+    };
     let mut name = file_name.replace('/', "_");
     let zip_name = name
         .rsplit_once('.')
@@ -97,7 +107,7 @@ pub fn archive(file_name: &str, file: &[u8], unpacks_zip: bool) -> Result<(Strin
     } else {
         archive.add(Path::new(&name), Some(file), file.starts_with(b"#!"))?;
     }
-    Ok((name, archive.0.into_inner().context("pack")?))
+    Ok((name, archive.builder.into_inner().context("pack")?))
 }
 
 #[cfg(test)]
@@ -118,7 +128,7 @@ mod test {
     }
 
     fn unpacked(file_name: &str, file: &[u8], unpacks_zip: bool) -> (String, Vec<String>) {
-        let (name, bytes) = archive(file_name, file, unpacks_zip).expect("packed");
+        let (name, bytes) = archive(file_name, file, 0, unpacks_zip).expect("packed");
         let mut tar = tar::Archive::new(&bytes[..]);
         let entries = tar.entries().expect("entries");
         let paths = entries.map(|entry| {
@@ -146,6 +156,15 @@ mod test {
     }
 
     #[test]
+    fn an_archive_has_the_time_of_its_file_and_not_of_the_upload() {
+        let (_, bytes) = archive("notes.txt", b"text", 7_000, true).expect("packed");
+        let mut tar = tar::Archive::new(&bytes[..]);
+        let mut entries = tar.entries().expect("entries");
+        let entry = entries.next().expect("an entry").expect("it is intact");
+        assert_eq!(entry.header().mtime().expect("a time"), 7);
+    }
+
+    #[test]
     fn several_top_entries_go_into_one_folder() {
         let file = zip(&[("main.c", b"int"), ("Makefile", b"")]);
         for (file_name, folder) in [("week1.zip", "week1"), ("...zip", "files")] {
@@ -166,7 +185,7 @@ mod test {
             (zip(&[]), "empty"),
             (b"text".to_vec(), "cannot be read"),
         ] {
-            let error = archive("a.zip", &file, true).expect_err(cause).render();
+            let error = archive("a.zip", &file, 0, true).expect_err(cause).render();
             assert!(error.contains(cause), "{error}");
         }
     }
