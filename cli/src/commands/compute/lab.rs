@@ -138,6 +138,7 @@ async fn up(app: &App, client: &Client, args: Up) -> Result<()> {
     let request = ApplyLabRequest {
         request_id: client.request_id(),
         spec: Some(spec),
+        only_if_new: false,
     };
     let lab = client
         .slow(ATTEMPT_MAX)

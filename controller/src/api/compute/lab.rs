@@ -11,7 +11,7 @@ use nube_state::billing::account;
 use nube_state::compute::lab::change::{ChangeLab, LabEdit};
 use nube_state::compute::lab::{self, Lab, settings};
 use nube_state::identity::child;
-use nube_state::{Command, State, apply};
+use nube_state::{Command, Kind, Refusal, State, apply};
 use nube_types::{LabId, ProjectId};
 use tonic::{Request, Response, Status};
 
@@ -166,6 +166,15 @@ impl LabService for Service {
         drop(state);
         let turn = admission.await;
         let command = |state: &State| {
+            // Of two concurrent creations, the state machine refuses the second for its name.
+            if change.only_if_new
+                && lab::by_name(state, permit.project, source.name.as_str()).is_some()
+            {
+                return Err(status::from_refusal(&Refusal::NameTaken {
+                    kind: Kind::Lab,
+                    name: source.name.clone(),
+                }));
+            }
             apply_command(&self.context, state, &permit, &source, change.spec.as_ref())
         };
         let done = mutate(&self.context, &change, &permit, command).await?;

@@ -116,6 +116,7 @@ fn apply_without_plan(cloud: &Cloud) -> Result<Result<(), tonic::Status>> {
             files: vec![file],
             ..Default::default()
         }),
+        only_if_new: false,
     };
     tokio::runtime::Runtime::new()?.block_on(async {
         let mut client = LabServiceClient::new(Api::operator(cloud)?.connect(0).await?);

@@ -1,9 +1,9 @@
 //! Creates a lab from a file or from pasted text, or gives it a new version, beside its plan and price.
 
-use nube_client::error::{Error, Exit, Result};
+use nube_client::error::{Error, Result};
 use nube_present::lab::plan_totals;
 use nube_present::view::View;
-use nube_proto::v1::{ApplyLabRequest, GetLabRequest, LabFile, LabSpec, PlanLabRequest};
+use nube_proto::v1::{ApplyLabRequest, LabFile, LabSpec, PlanLabRequest};
 
 use super::{LIST, TITLE};
 use crate::action::Done;
@@ -131,47 +131,30 @@ async fn spec(visit: &Visit) -> Result<LabSpec> {
     })
 }
 
-/// Refuses to create a lab with the name of another, which would be replaced.
-async fn check_is_new(visit: &Visit) -> Result<()> {
-    if !visit.parameter("id").is_empty() {
-        return Ok(());
-    }
-    let name = visit
-        .client
-        .call(
-            "plan lab",
-            PlanLabRequest {
-                spec: Some(spec(visit).await?),
-            },
-        )
-        .await?
-        .name;
-    match visit
-        .client
-        .call("show lab", GetLabRequest { lab: name })
-        .await
-    {
-        Err(error) if error.exit() == Exit::NotFound => Ok(()),
-        Err(error) => Err(error),
-        Ok(_) => Err(Error::invalid(
+/// Moves the refusal of a taken name to its field.
+fn explain(error: Error) -> Error {
+    match (error.reason(), error.metadata("kind")) {
+        ("NAME_TAKEN", Some("lab")) => Error::invalid(
             "name",
             "A lab of this name exists. Choose another, or upload a new version on its page.",
-        )),
+        ),
+        _ => error,
     }
 }
 
 async fn submit(visit: Visit) -> Result<Done> {
-    check_is_new(&visit).await?;
     let request = ApplyLabRequest {
         request_id: visit.request_id(),
         spec: Some(spec(&visit).await?),
+        only_if_new: visit.parameter("id").is_empty(),
     };
     // A launch may wait for its turn longer than the console waits for other calls.
     let lab = visit
         .client
         .without_deadline()
         .call("bring lab up", request)
-        .await?;
+        .await
+        .map_err(explain)?;
     Ok(Done::go(
         super::path(&lab),
         format!("Saved the lab {}.", lab.name),

@@ -51,6 +51,15 @@ impl Visitor {
     /// Sends the fields with the hidden ones of the page's last form.
     async fn submit(&self, path: &str, fields: &[(&str, &str)]) -> Result<Response> {
         let page = self.page(path).await?;
+        self.submit_from(&page, path, fields).await
+    }
+
+    async fn submit_from(
+        &self,
+        page: &str,
+        path: &str,
+        fields: &[(&str, &str)],
+    ) -> Result<Response> {
         let hidden = ["_request", "_token"].into_iter().filter_map(|name| {
             let (_, rest) = page.rsplit_once(&format!("name=\"{name}\" value=\""))?;
             Some((name, rest.split('"').next()?))
@@ -137,7 +146,13 @@ async fn the_form_shows_the_plan_or_the_line_of_the_error(
     assert_eq!(inventory(cloud)?, before);
 
     let fields = [("name", "pasted"), ("files", PAIR)];
-    assert_eq!(visitor.submit(CREATE, &fields).await?.status(), 303);
+    let form = visitor.page(CREATE).await?;
+    for submission in ["first", "repeated"] {
+        let response = visitor.submit_from(&form, CREATE, &fields).await?;
+        assert_eq!(response.status(), 303, "{submission}");
+    }
+    let taken = visitor.submit(CREATE, &fields).await?.text().await?;
+    ensure!(taken.contains("A lab of this name exists"), "{taken}");
     let lab = json(cloud, "lab show pasted")?;
     assert_eq!(column(&lab["servers"], "name"), ["pc", "router"]);
     Ok(())
