@@ -225,6 +225,10 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
             .danger(),
         Change::Reset => form("Reset password", "user reset").summary(
             "You get a link that sets a new password, and ends all logins and access keys.",
+        ).field(
+            Field::checkbox("lock", "End the password, logins and access keys now")
+                .help("Choose this if the password may be stolen. Otherwise they work until the link is used.")
+                .flag("--lock"),
         ),
         Change::ResetCodes => form("Reset codes", "user reset-codes")
             .summary("The password alone then logs in. Make sure that you know who is asking.")
@@ -263,7 +267,7 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
             let request = CreateResetLinkRequest {
                 request_id,
                 principal,
-                lock: false,
+                lock: visit.is_checked("lock"),
             };
             let reset = visit.client.call("reset", request).await?;
             return Ok(show_link(

@@ -265,6 +265,20 @@ fn the_owner_sets_keeps_and_removes_a_cap(cloud: &Cloud) -> Result<()> {
     Ok(())
 }
 
+fn an_admin_locks_a_stolen_password(cloud: &Cloud) -> Result<()> {
+    let login = Login::create(cloud, "warden", "admin", &["--cluster"])?;
+    let admin = Visitor::logged_in(cloud, &login)?;
+    let events = cloud.json(&["events", "--actor", EMAIL])?;
+    let actor = text(&events["events"][0], "actor")?;
+    let name = actor.strip_prefix("user/").context("a user")?;
+    let form = admin.form(&format!("/members/{name}/reset"))?;
+    ensure!(form.fields.contains_key("lock"), "the form cannot lock");
+    admin.submit(&form.with("lock", "on"))?.with_status(200)?;
+    let events = ctl(cloud, "events --all-projects --actor user/warden")?;
+    ensure!(events.contains("principal.lock"), "{events}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "suite site"]
 fn a_person_works_in_two_projects() -> Result<()> {
@@ -283,6 +297,7 @@ fn a_person_works_in_two_projects() -> Result<()> {
     person.launch_from_a_volume()?;
     person.read_the_history_of_restores()?;
     person.see_the_end_of_a_suspension()?;
+    an_admin_locks_a_stolen_password(cloud)?;
     only_members_are_shown_by_address(cloud)?;
     the_owner_sets_keeps_and_removes_a_cap(cloud)
 }
