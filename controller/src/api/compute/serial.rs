@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use nube_client::error::reason_of;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::agent::v1::stream_closed::Cause;
 use nube_proto::agent::v1::{ConsoleTarget, SerialLogTarget};
@@ -42,8 +43,19 @@ pub async fn log(
         bytes_max,
         follow: request.follow,
     });
-    let attached = open(context, &instance, kind, 0).await?;
-    let Attached { up, down } = attached;
+    let is_starting = matches!(
+        instance.state,
+        InstanceState::Pending | InstanceState::Starting
+    );
+    let Attached { up, down } = match open(context, &instance, kind, 0).await {
+        // The host answers, but has not created the guest yet, so nothing was printed.
+        Err(error)
+            if is_starting && !request.follow && reason_of(&error) == "GUEST_UNREACHABLE" =>
+        {
+            return Ok(Box::pin(futures::stream::empty()));
+        }
+        opened => opened?,
+    };
     let bytes = match request.follow {
         false => data_only(up),
         true => {

@@ -52,6 +52,13 @@ fn a_program_runs_commands_limits_a_customer_and_closes_the_project() -> Result<
     let cloud = &containers(1)?;
     let token = Login::create(cloud, "shop", "admin", &["--cluster"])?.token;
     let shop = Shop { cloud, token };
+    // The host is still fetching the image.
+    ctl(cloud, "launch micro-container --name early --wait none")?;
+    let early = json!({ "instance": "early" });
+    let log = shop.call("default", "InstanceService/GetSerialLog", early)?;
+    ensure!(log["data"].is_string(), "{log}");
+    ctl(cloud, "delete early")?;
+
     ctl(cloud, "launch micro-container --name web")?;
     let result = shop.run("cat; echo -n no >&2; exit 3", 0)?;
     let expected = json!({
