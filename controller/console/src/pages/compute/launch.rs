@@ -9,8 +9,8 @@ use nube_present::resource::storage::backup::default_schedule;
 use nube_present::text::{cents, money, plural};
 use nube_proto::rpc;
 use nube_proto::v1::{
-    GetPricesRequest, HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview,
-    ListNetworksRequest, ListSecurityGroupsRequest, PriceBook,
+    GetPricesRequest, HostFailurePolicy, Image, Instance, IsolationClass, LaunchInstancesRequest,
+    LaunchPreview, ListNetworksRequest, ListSecurityGroupsRequest, PriceBook,
 };
 use nube_types::Mib;
 use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
@@ -18,7 +18,7 @@ use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
 use super::instance;
 use crate::action::Done;
 use crate::pages::billing::budget;
-use crate::pages::identity::ssh_key;
+use crate::pages::identity::{project, ssh_key};
 use crate::pages::label;
 use crate::pages::network::published_name;
 use crate::pages::network::security_group;
@@ -295,20 +295,31 @@ fn command(visit: &Visit) -> Command {
     command
 }
 
+/// Returns the choice of the image. It starts with one for VMs if the project refuses containers.
+async fn system_field(visit: &Visit, images: &[Image]) -> Result<Field> {
+    let systems = image::choices(images);
+    let control = match systems.len() {
+        1..=SYSTEM_TILES_MAX => Control::Radios,
+        _ => Control::Select,
+    };
+    let field = Field::new(control, "image", "System")
+        .choices(systems)
+        .required()
+        .argument();
+    let project = project::get(visit, String::new()).await?;
+    let minimums = [project.isolation_min(), project.isolation_min_binding()];
+    Ok(match image::first_for_vms(images) {
+        Some(name) if minimums.contains(&IsolationClass::Hardware) => field.initially(name),
+        _ => field,
+    })
+}
+
 async fn form(visit: Visit) -> Result<Form> {
     let mut form =
         Form::new("Launch a server", "Launch", command(&visit)).parent("Servers", "/instances");
     // `images` is narrowed down to the versions of the chosen image, which decide the types.
     let mut images = image::launchable(&visit).await?;
-    let systems = image::choices(&images);
-    let control = match systems.len() {
-        1..=SYSTEM_TILES_MAX => Control::Radios,
-        _ => Control::Select,
-    };
-    let mut image = Field::new(control, "image", "System")
-        .choices(systems)
-        .required()
-        .argument();
+    let mut image = system_field(&visit, &images).await?;
     let chosen = image.clone().filled(&visit).value().to_owned();
     if chosen.is_empty() {
         form = form.note(image::none());

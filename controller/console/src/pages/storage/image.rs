@@ -74,6 +74,12 @@ pub fn choices(images: &[Image]) -> Vec<Choice> {
     kinds.into_iter().map(choice).collect()
 }
 
+/// Returns the first of the [`choices`] that can run as a VM.
+pub fn first_for_vms(images: &[Image]) -> Option<&str> {
+    let for_vms = images.iter().filter(|image| !is_for_containers(image));
+    for_vms.map(|image| image.name.as_str()).min()
+}
+
 pub fn is_for_containers(image: &Image) -> bool {
     matches!(
         image.disk_format(),
@@ -290,4 +296,28 @@ async fn delete(visit: Visit) -> Result<Done> {
     };
     visit.client.call("delete image", request).await?;
     Ok(Done::go("/images", "Deleted the image."))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_first_choice_for_vms_is_no_container_image() {
+        let image = |name: &str, format: DiskFormat| Image {
+            name: name.to_owned(),
+            disk_format: format.into(),
+            ..Default::default()
+        };
+        let images = [
+            image("alpine", DiskFormat::Rootfs),
+            image("ubuntu", DiskFormat::Qcow2),
+            image("debian", DiskFormat::Qcow2),
+        ];
+        assert_eq!(first_for_vms(&images), Some("debian"));
+        assert_eq!(
+            first_for_vms(&[image("nginx", DiskFormat::Application)]),
+            None
+        );
+    }
 }
