@@ -137,11 +137,8 @@ impl Error {
             let violations = precondition.violations.iter();
             lines.extend(violations.map(|v| format!("{}: {}", v.subject, v.description)));
         }
-        if let Some(quota) = details.quota_failure() {
-            let violations = quota.violations.iter();
-            lines.extend(violations.map(|v| format!("{}: {}", v.subject, v.description)));
-        }
-        // The first violation often repeats the message.
+        // The first violation often repeats the message. One of a quota always does, in other
+        // words, so it is not listed.
         lines.retain(|line| !message.contains(line.as_str()));
         let violation = details
             .bad_request()
@@ -382,6 +379,16 @@ mod test {
         let status = Status::with_error_details(Code::NotFound, "image `x` not found", details);
         let text = Error::from_status("launch", &status).render();
         assert!(text.starts_with("error: launch: image `x` not found\nhint: "));
+    }
+
+    #[test]
+    fn an_exceeded_quota_is_stated_once() {
+        let details =
+            ErrorDetails::with_quota_failure_violation("vcpus", "limit 2, used 2, asked 1");
+        let text = "quota of vcpus exceeded: 1 asked for, 2 of 2 used";
+        let status = Status::with_error_details(Code::ResourceExhausted, text, details);
+        let error = Error::from_status("clone", &status);
+        assert_eq!(Vec::from_iter(error.lines()), [format!("clone: {text}")]);
     }
 
     #[test]
