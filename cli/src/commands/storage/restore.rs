@@ -5,8 +5,8 @@ use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::resource::storage::restore::disk_name;
 use nube_proto::v1::{
-    DiskFill, PreviewRecoveryRequest, PreviewRestoreRequest, RecoverNodeRequest, RecoveryPlan,
-    RestoreInstanceRequest, RestoreVolumeRequest, RestoredDisk,
+    DiskFill, PreviewRecoveryRequest, PreviewRestoreRequest, RecoverNodeRequest, RecoveryMode,
+    RecoveryPlan, RestoreInstanceRequest, RestoreVolumeRequest, RestoredDisk,
 };
 
 use crate::args::Confirm;
@@ -159,7 +159,7 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
     }
     let name = &plan.node_name;
     // The server refuses a host that answers and lacks no disk, so that case needs no confirmation.
-    if plan.in_place {
+    if plan.mode() == RecoveryMode::InPlace {
         show_plan(&plan);
         warn(&format!(
             "if the data disk of {name} is only not mounted, mount it instead: nothing is lost then"
@@ -177,6 +177,7 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
         request_id: client.request_id(),
         node: plan.node_id,
         from_image: args.from_image,
+        expected_mode: plan.mode,
     };
     let mut recovery = client.call("recover", request).await?;
     let followed = operation::follow_all(client, &mut recovery.operations, args.wait).await;

@@ -139,6 +139,26 @@ fn recovery_plan(
     Ok(convert::recovery(state, &after_loss, host, may_rebuild))
 }
 
+/// Refuses a recovery that the caller has not confirmed, because the host has changed since the preview.
+fn check_mode(
+    host: &Node,
+    mode: v1::RecoveryMode,
+    expected: v1::RecoveryMode,
+) -> Result<(), Status> {
+    if expected != v1::RecoveryMode::Unspecified && expected != mode {
+        let text = format!(
+            "the state of {} has changed since the preview, so nothing was done; look at the new plan",
+            host.facts.name
+        );
+        return Err(status::precondition("RECOVERY_CHANGED", text));
+    }
+    // The command would remove a host that stops answering before it is applied.
+    if mode == v1::RecoveryMode::Refused {
+        restore::recovery::check_silent(host).map_err(|refusal| status::from_refusal(&refusal))?;
+    }
+    Ok(())
+}
+
 #[tonic::async_trait]
 impl RestoreService for Service {
     async fn preview_restore(
@@ -232,7 +252,10 @@ impl RestoreService for Service {
         let node = host.facts.id;
         let lacking = lacking_disks(&self.context, &before, host).await?;
         let mut plan = recovery_plan(&before, host, lacking.as_deref(), change.from_image)?;
+        let mode = plan.mode();
         let recover = |_: &State| {
+            // A retry does not get here, so the first attempt may have changed the mode.
+            check_mode(host, mode, change.expected_mode())?;
             Ok(Command::RecoverNode(RecoverNode {
                 node,
                 first_operation: OperationId(rand::random()),

@@ -102,11 +102,16 @@ pub fn recovery(
         effects.extend(lost_ports(state, host));
         effects.extend(lost_names(state, host));
     }
+    let mode = match (in_place, reachable) {
+        (true, _) => v1::RecoveryMode::InPlace,
+        (false, true) => v1::RecoveryMode::Refused,
+        (false, false) => v1::RecoveryMode::Removal,
+    };
     v1::RecoveryPlan {
         node_id: node.to_string(),
         node_name: host.facts.name.to_string(),
         reachable,
-        in_place,
+        mode: mode.into(),
         disks,
         effects,
         operations: Vec::new(),

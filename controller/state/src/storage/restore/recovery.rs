@@ -236,6 +236,16 @@ pub fn lone_volumes(state: &State, node: NodeId) -> Vec<(&Volume, Option<&Backup
         .collect()
 }
 
+/// Refuses to give up a host that answers.
+pub fn check_silent(host: &Node) -> Result<(), Refusal> {
+    if host.reachable {
+        let why = "answers, so its disks are newer than any backup; empty it with \
+                   `cloudctl node drain --evacuate`, or switch it off first";
+        return Err(Refusal::conflict(Kind::Node, &host.facts.name, why));
+    }
+    Ok(())
+}
+
 /// Records what a host has lost: the disks in `lacking` if it stays, or else all, with its removal.
 fn accept_loss(state: &mut State, node: NodeId, lacking: Option<&[Origin]>) -> Result<(), Refusal> {
     let host = resource::get::<Node>(state, &node)?;
@@ -243,11 +253,7 @@ fn accept_loss(state: &mut State, node: NodeId, lacking: Option<&[Origin]>) -> R
         return Ok(());
     }
     let Some(lacking) = lacking else {
-        if host.reachable {
-            let why = "answers, so its disks are newer than any backup; empty it with \
-                       `cloudctl node drain --evacuate`, or switch it off first";
-            return Err(Refusal::conflict(Kind::Node, &host.facts.name, why));
-        }
+        check_silent(host)?;
         return trust::remove(state, &RemoveNode { node, force: false }).map(drop);
     };
     // The agent of a host without a fault reports its missing disks itself.

@@ -2,7 +2,10 @@
 //! their images.
 
 use anyhow::{Result, ensure};
+use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Cloudctl};
+use nube_proto::v1::restore_service_client::RestoreServiceClient;
+use nube_proto::v1::{RecoverNodeRequest, RecoveryMode};
 use serde_json::Value;
 
 use crate::changes::{await_version, column, ctl, json, refused_for, up};
@@ -44,6 +47,7 @@ fn the_instances_of_a_lost_host_come_back_as_themselves() -> Result<()> {
     })?;
     refused_for(&cloud, "restore db --from-image --yes", 1, "node recover")?;
     previews_change_nothing(&cloud)?;
+    an_outdated_preview_removes_no_host(&cloud)?;
     nothing_is_rebuilt_unasked(&cloud)?;
 
     ctl(&cloud, "node ceiling node-2 --disk-mib 512")?;
@@ -115,6 +119,7 @@ fn previews_change_nothing(cloud: &Cloud) -> Result<()> {
         ["db", "db", "web", "till"]
     );
     assert_eq!(column(&plan["disks"], "fill"), ["DISK_FILL_LOST"; 4]);
+    assert_eq!(plan["mode"], "RECOVERY_MODE_REMOVAL");
     let plan = json(cloud, "node recover node-1 --dry-run --from-image --yes")?;
     let mut fills = column(&plan["disks"], "fill");
     fills.retain(|fill| *fill != "DISK_FILL_IMAGE");
@@ -137,6 +142,26 @@ fn previews_change_nothing(cloud: &Cloud) -> Result<()> {
         }
     }
     assert_eq!(last_event()?, event_before);
+    is_still_on_first_host(cloud)
+}
+
+/// Sends the requests that follow a preview from before the host's failure.
+fn an_outdated_preview_removes_no_host(cloud: &Cloud) -> Result<()> {
+    let api = Api::operator(cloud)?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let mut client = RestoreServiceClient::new(api.connect(0).await?);
+        for mode in [RecoveryMode::InPlace, RecoveryMode::Refused] {
+            let request = RecoverNodeRequest {
+                request_id: uuid::Uuid::new_v4().to_string(),
+                node: "node-1".to_owned(),
+                from_image: true,
+                expected_mode: mode.into(),
+            };
+            let refusal = client.recover_node(request).await.expect_err("outdated");
+            ensure!(refusal.message().contains("since the preview"), "{refusal}");
+        }
+        anyhow::Ok(())
+    })?;
     is_still_on_first_host(cloud)
 }
 
