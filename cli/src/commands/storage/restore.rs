@@ -102,6 +102,10 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
         name,
     )?;
 
+    if plan.host_lost {
+        let current = client.call("plan restore", request.clone()).await?;
+        check_still_kept(&plan.disks, &current.disks)?;
+    }
     // A scheduled backup may have been added since, and must not take the confirmed one's place.
     let confirmed = plan.disks.first().filter(|_| !plan.host_lost);
     let request = RestoreInstanceRequest {
@@ -113,6 +117,21 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     let mut operations = [client.call("restore", request).await?];
     operation::follow_all(&client, &mut operations, args.wait).await?;
     app.output.details(&operations[0])
+}
+
+/// Fails if a disk that was confirmed as unchanged would now be replaced. That happens when the
+/// missing disk comes back during the prompt, because the restore then covers all disks.
+fn check_still_kept(confirmed: &[RestoredDisk], current: &[RestoredDisk]) -> Result<()> {
+    let is_kept = |disk: &&RestoredDisk| disk.fill() == DiskFill::Unchanged;
+    let mut kept = confirmed.iter().filter(is_kept);
+    match kept.find(|disk| !current.contains(disk)) {
+        Some(disk) => Err(Error::failed(format!(
+            "the plan for the {} has changed, so nothing was restored",
+            disk_name(disk)
+        ))
+        .hint("run this again to see the new plan")),
+        None => Ok(()),
+    }
 }
 
 pub async fn volume(app: &App, client: &Client, args: RestoreVolume) -> Result<()> {
@@ -215,5 +234,30 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
             )),
         ),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_was_confirmed_as_unchanged_is_not_replaced() {
+        let disk = |volume_name: &str, fill: DiskFill| RestoredDisk {
+            volume_name: volume_name.to_owned(),
+            fill: fill.into(),
+            ..RestoredDisk::default()
+        };
+        let confirmed = [
+            disk("", DiskFill::Unchanged),
+            disk("data", DiskFill::Backup),
+        ];
+        check_still_kept(&confirmed, &confirmed).expect("the same plan");
+        let whole = [disk("", DiskFill::Backup), disk("data", DiskFill::Backup)];
+        let error = check_still_kept(&confirmed, &whole).expect_err("another plan");
+        assert!(
+            error.render().contains("root disk has changed"),
+            "{error:?}"
+        );
     }
 }
