@@ -21,6 +21,7 @@ use crate::api::mutate::{self, mutate};
 use crate::api::{resolve, warning};
 use crate::auth;
 use crate::context::{Context, SharedContext};
+use crate::placement;
 use crate::replica::propose;
 use crate::wire::convert::{restore as convert, storage};
 use crate::wire::{Reply, field, status};
@@ -136,7 +137,37 @@ fn recovery_plan(
     }
     let after_loss = restore::recovery::after_loss(state, host.facts.id, lacking)
         .map_err(|refusal| status::from_refusal(&refusal))?;
-    Ok(convert::recovery(state, &after_loss, host, may_rebuild))
+    let mut plan = convert::recovery(state, &after_loss, host, may_rebuild);
+    plan.effects
+        .extend(lack_of_room(&after_loss, host, may_rebuild));
+    Ok(plan)
+}
+
+/// Names the instances of a lost host that would not fit on the others. It is an estimate, because
+/// the restores choose their hosts in the order in which their backups pass the checks.
+fn lack_of_room(after_loss: &State, lost: &Node, may_rebuild: bool) -> Vec<String> {
+    let mut fleet = placement::among(after_loss, |_| true);
+    let mut lines = Vec::new();
+    for plan in restore::recovery::plans(after_loss, lost.facts.id, may_rebuild) {
+        if !plan.is_recovery || plan.check(after_loss).is_err() {
+            continue;
+        }
+        let instance = plan.instance;
+        let request = placement::elsewhere(after_loss, instance, plan.size(after_loss));
+        let unsuitable = after_loss
+            .hosts()
+            .filter(|host| !plan.suits(after_loss, host));
+        let unsuitable = Vec::from_iter(unsuitable.map(|host| host.facts.id));
+        if let Some((node, _)) = fleet.without(&unsuitable, |others| others.place(&request)) {
+            fleet.reserve(node, &request);
+        } else if let Some(project) = after_loss.projects.get(&instance.project) {
+            lines.push(format!(
+                "{}/{} fits on no other host now; free some room or add a host",
+                project.name, instance.name
+            ));
+        }
+    }
+    lines
 }
 
 /// Refuses a recovery that the caller has not confirmed, because the host has changed since the preview.

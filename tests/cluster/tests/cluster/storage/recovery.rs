@@ -52,9 +52,16 @@ fn the_instances_of_a_lost_host_come_back_as_themselves() -> Result<()> {
 
     ctl(&cloud, "node ceiling node-2 --disk-mib 512")?;
     await_disk_size(&cloud, "512")?;
+    let lacks_room = || {
+        let plan = json(&cloud, "node recover node-1 --from-image --dry-run")?;
+        let effects = plan["effects"].to_string();
+        anyhow::Ok(effects.contains("shop/till fits on no other host"))
+    };
+    assert!(lacks_room()?);
     refused_for(&cloud, RECOVER, 1, "no other host has room")?;
     ctl(&cloud, "node ceiling node-2 --disk-mib 10000000")?;
     await_disk_size(&cloud, "10000000")?;
+    assert!(!lacks_room()?);
     // A tenant need not wait for the operator, and gets its instance without the lost volume.
     ctl(&cloud, "restore db --from-image --yes --wait-timeout 120")?;
     ctl(&cloud, "volume delete data --yes")?;
