@@ -64,9 +64,21 @@ pub fn recovery(
 ) -> v1::RecoveryPlan {
     let node = host.facts.id;
     let plans = recovery::plans(after_loss, node, may_rebuild);
-    let mut disks: Vec<_> = plans
-        .flat_map(|planned| plan(after_loss, &planned).disks)
-        .collect();
+    let in_place = after_loss.hosts().any(|host| host.facts.id == node);
+    let cause = host.data_fault().map(|fault| fault.cause);
+    let is_rolled_back = in_place && matches!(cause, Some(Cause::Older(_)));
+    let mut disks = Vec::new();
+    for planned in plans {
+        let instance = planned.instance;
+        for part in planned.disks() {
+            let mut shown = disk(after_loss, instance.project, Some(instance), part);
+            let is_local = part.volume.is_none_or(|volume| !volume.backend.is_shared());
+            if is_rolled_back && is_local && part.fill == Fill::Unchanged {
+                shown.set_fill(v1::DiskFill::OlderCopy);
+            }
+            disks.push(shown);
+        }
+    }
     for (volume, backup) in recovery::lone_volumes(after_loss, node) {
         let planned = Disk {
             volume: Some(volume),
@@ -84,7 +96,6 @@ pub fn recovery(
             disk.instance_name.clone(),
         )
     });
-    let in_place = after_loss.hosts().any(|host| host.facts.id == node);
     let mut effects = Vec::from_iter(data_fault(state, host));
     effects.extend(rolled_back(state, after_loss, host));
     effects.extend(reverted_resets(after_loss, host));

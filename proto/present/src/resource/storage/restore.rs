@@ -21,6 +21,7 @@ impl View for RestoredDisk {
             DiskFill::Backup => Value::new(&self.backup_name, Tone::Good),
             DiskFill::Image => Value::new("no backup: new from its image", Tone::Warning),
             DiskFill::Lost => Value::new("no backup: lost", Tone::Bad),
+            DiskFill::OlderCopy => Value::new("older copy on the host", Tone::Warning),
             DiskFill::Unchanged | DiskFill::Unspecified => Value::new("unchanged", Tone::Neutral),
         };
         let taken_at_ms = Some(self.backup_created_at_ms).filter(|at_ms| *at_ms != 0);

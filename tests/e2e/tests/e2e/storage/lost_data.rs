@@ -119,6 +119,14 @@ fn a_host_without_its_data_starts_nothing_until_the_data_is_back() -> Result<()>
         "node recover node-1 --dry-run",
         "its backup later of",
     )?;
+    // Without its volume, the instance is in the plan, and so is its root disk.
+    let (volumes, aside) = (data.join("volumes"), cloud.scratch());
+    let (volumes, aside) = (volumes.display(), aside.display());
+    let preview = "node recover node-1 --dry-run";
+    shell(&format!("mv {volumes}/*.raw {aside}"))?;
+    shows(cloud, preview, "older copy on the host")?;
+    shell(&format!("mv {aside}/*.raw {volumes}"))?;
+    shows(cloud, preview, "no disk is restored")?;
     ctl(cloud, "node recover node-1 --yes")?;
     assert_eq!(read(cloud)?, "newest newest");
     assert_eq!(cloud.json(&["backup", "show", "later"])?["held"], true);

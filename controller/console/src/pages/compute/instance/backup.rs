@@ -202,6 +202,7 @@ fn disk_plan(disk: &RestoredDisk) -> Value {
         DiskFill::Backup => format!("gets the data of {}", disk.backup_name),
         DiskFill::Image => "is made again from its image".to_owned(),
         DiskFill::Lost => "has no backup, and is lost".to_owned(),
+        DiskFill::OlderCopy => "has an older copy of its data".to_owned(),
         DiskFill::Unchanged | DiskFill::Unspecified => "stays as it is".to_owned(),
     };
     Value::from(disk_name(disk)).detail(data)
