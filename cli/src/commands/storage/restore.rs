@@ -137,7 +137,7 @@ fn check_still_kept(confirmed: &[RestoredDisk], current: &[RestoredDisk]) -> Res
 pub async fn volume(app: &App, client: &Client, args: RestoreVolume) -> Result<()> {
     let volume = super::volume::get(client, &args.volume).await?;
     let name = &volume.name;
-    let backup = args.backup.as_deref().unwrap_or("its newest backup");
+    let backup = args.backup.as_deref().unwrap_or("its newest intact backup");
     let lost = format!("what was written to {name} since {backup}");
     confirm::ask(args.confirm, &lost, name)?;
     let request = RestoreVolumeRequest {

@@ -32,6 +32,7 @@ fn the_instances_of_a_lost_host_come_back_as_themselves() -> Result<()> {
     await_version(&cloud, 3)?;
     populate(&cloud)?;
     let before = instances(&cloud)?;
+    refused_for(&cloud, "volume restore data", 2, "its newest intact backup")?;
     refused_for(&cloud, RECOVER, 1, "answers")?;
     is_still_on_first_host(&cloud)?;
 
