@@ -190,7 +190,7 @@ async fn control(
         let changed = client.call(verb, request).await?;
         match action {
             ChildAction::ResetKeepingDisk | ChildAction::UndoReset if changed.resetting => {
-                resets.until_done(&changed).await
+                resets.until_done(&changed, action).await
             }
             _ => Ok(()),
         }

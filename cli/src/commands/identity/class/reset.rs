@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nube_client::error::{Error, Result};
 use nube_client::{Client, class};
-use nube_proto::v1::Child;
+use nube_proto::v1::{Child, ChildAction};
 use tokio::sync::Mutex;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -41,24 +41,36 @@ impl<'a> Watcher<'a> {
     }
 
     /// Waits until the child's reset has ended. It needs no time limit, because the backup has one.
-    pub async fn until_done(&self, child: &Child) -> Result<()> {
+    pub async fn until_done(&self, child: &Child, action: ChildAction) -> Result<()> {
         loop {
             let before_pause = Instant::now();
             tokio::time::sleep(POLL).await;
             match self.read(child, before_pause).await? {
                 Some(current) if current.resetting => {}
                 Some(current) if current.reset_problem.is_empty() => return Ok(()),
-                Some(current) => {
-                    let error = Error::failed(format!(
-                        "the server is unchanged, because {}",
-                        current.reset_problem
-                    ));
-                    return Err(
-                        error.hint("try again, or reset it with --discard, which keeps nothing")
-                    );
-                }
+                Some(current) => return Err(failure(action, &current.reset_problem)),
                 None => return Err(Error::failed("it has left the class")),
             }
         }
+    }
+}
+
+fn failure(action: ChildAction, problem: &str) -> Error {
+    let hint = match action {
+        ChildAction::UndoReset => "correct that, and undo the reset again",
+        _ => "try again, or reset it with --discard, which keeps nothing",
+    };
+    Error::failed(format!("the server is unchanged, because {problem}")).hint(hint)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_failed_undo_does_not_advise_discarding_the_disk() {
+        let text = |action| failure(action, "its backup failed").render();
+        assert!(text(ChildAction::ResetKeepingDisk).contains("--discard"));
+        assert!(!text(ChildAction::UndoReset).contains("--discard"));
     }
 }
