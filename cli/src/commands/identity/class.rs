@@ -97,6 +97,8 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
 
 async fn change_template(app: &App, client: &Client, args: args::Template) -> Result<()> {
     let children = selection::whole_class(client, &args.class).await?;
+    let resets = if args.reset { children.len() } else { 0 };
+    client.allow_mutations(usize::from(args.from.is_some()) + 1 + resets)?;
     if args.reset {
         confirm::ask(
             args.confirm,
@@ -106,7 +108,6 @@ async fn change_template(app: &App, client: &Client, args: args::Template) -> Re
     }
     let image = match args.from {
         Some(server) => {
-            client.allow_mutations(2)?;
             let version = jiff::Timestamp::now()
                 .strftime("%Y-%m-%d-%H%M%S")
                 .to_string();

@@ -110,6 +110,9 @@ fn a_class_gets_the_template_of_its_next_exercise() -> Result<()> {
     let ann = User::student(&cloud, "ann")?;
     let image = nube_harness::micro_image()?;
     teacher.ok(&format!("image import {} --name exam", image.display()))?;
+    let id = uuid::Uuid::new_v4();
+    let with_reset = format!("class template os --image exam --reset --yes --request-id {id}");
+    teacher.refused(&with_reset, USAGE, "one mutation, not 3")?;
     assert!(!ann.ok("image list")?.contains("exam"));
 
     let exam = teacher.json("class template os --image exam")?["image_id"].clone();
