@@ -6,6 +6,8 @@ mod journey;
 mod project;
 mod speed;
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use nube_client::Client;
 use nube_client::error::{Error, Result};
@@ -24,6 +26,8 @@ use crate::output::progress::Progress;
 
 /// More hosts at once would load the controllers and the network of a cluster in use.
 const HOSTS_AT_ONCE: usize = 4;
+/// The deletion of an earlier proof's project may wait for a host that is down.
+const LEFTOVER_WAIT: Duration = Duration::from_secs(120);
 
 /// A host that takes part.
 struct Host {
@@ -79,10 +83,32 @@ pub async fn check(
     let track = proof.progress.track(&project.name);
     track.doing("deleting");
     if let Err(error) = project.delete().await {
-        let todo = format!("cloudctl project delete {} --with-contents", project.name);
+        let todo = delete_command(&project.name);
         checks.push(Check::fail(AREA, "clean-up", first_line(&error), todo));
     }
     track.done("deleted");
+    checks
+}
+
+fn delete_command(project: &str) -> String {
+    format!("cloudctl project delete {project} --with-contents")
+}
+
+/// Deletes the projects of earlier proofs, and returns a warning for each that stays.
+async fn delete_leftovers(
+    names: &[String],
+    delete: impl AsyncFn(&str) -> Result<()>,
+) -> Vec<Check> {
+    let mut checks = Vec::new();
+    for name in names {
+        let cause = match tokio::time::timeout(LEFTOVER_WAIT, delete(name.as_str())).await {
+            Ok(Ok(())) => continue,
+            Ok(Err(error)) => first_line(&error),
+            Err(_late) => "its deletion has not ended".to_owned(),
+        };
+        let found = format!("the project of an earlier proof is left: {cause}");
+        checks.push(Check::warn(AREA, name, found, delete_command(name)));
+    }
     checks
 }
 
@@ -115,6 +141,10 @@ impl Proof<'_> {
         named_images: &[String],
         checks: &mut Vec<Check>,
     ) -> Result<()> {
+        let leftovers = self.project.leftovers().await?;
+        let delete = async |name: &str| self.project.delete_project(name).await;
+        checks.extend(delete_leftovers(&leftovers, delete).await);
+
         let mut images = Vec::new();
         for name in project::image_names(named_images) {
             let track = self.progress.track(name);
@@ -201,5 +231,24 @@ impl Proof<'_> {
             checks.extend(journey.check().await);
         }
         checks
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_leftover_that_cannot_be_deleted_is_only_a_warning() {
+        let names = ["first", "deletable", "last"].map(str::to_owned);
+        let delete = async |name: &str| match name {
+            "deletable" => Ok(()),
+            _ => Err(Error::failed("it is protected")),
+        };
+        let checks = delete_leftovers(&names, delete).await;
+        let left = Vec::from_iter(checks.iter().map(|check| check.name.as_str()));
+        assert_eq!(left, ["first", "last"]);
+        assert!(checks[0].verdict == nube_present::health::Verdict::Warn);
+        assert!(checks[0].found.ends_with("it is protected"));
     }
 }

@@ -86,7 +86,6 @@ impl Project {
     }
 
     async fn prepare(&self) -> Result<()> {
-        self.delete_leftovers().await?;
         let request = GenerateSshKeyRequest {
             request_id: request_id(),
             name: "proof".to_owned(),
@@ -99,25 +98,19 @@ impl Project {
         )
     }
 
-    /// Deletes the projects of earlier proofs, but none of a proof that may still run.
-    async fn delete_leftovers(&self) -> Result<()> {
-        let projects = self
-            .caller
-            .all("list projects", ListProjectsRequest::default())
-            .await?;
-        for project in projects.projects {
-            let is_of_proof = project.name.starts_with(PREFIX)
-                && project.labels == super::super::launch::labels();
-            if is_of_proof
+    /// Returns the names of the projects of earlier proofs, but none of a proof that may still run.
+    pub async fn leftovers(&self) -> Result<Vec<String>> {
+        let request = ListProjectsRequest::default();
+        let mut projects = self.caller.all("list projects", request).await?.projects;
+        projects.retain(|project| {
+            project.name.starts_with(PREFIX)
+                && project.labels == super::super::launch::labels()
                 && now_ms().saturating_sub(project.created_at_ms) > LIFE_HOURS * 3_600_000
-            {
-                self.delete_project(&project.name).await?;
-            }
-        }
-        Ok(())
+        });
+        Ok(projects.into_iter().map(|project| project.name).collect())
     }
 
-    async fn delete_project(&self, name: &str) -> Result<()> {
+    pub async fn delete_project(&self, name: &str) -> Result<()> {
         let delete = ["project", "delete", name, "--with-contents", "--yes"];
         self.cloudctl(&delete).await?;
         // A share outlasts its project, and an image has only a limited number of them.
