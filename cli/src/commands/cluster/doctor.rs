@@ -98,7 +98,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
         Ok(client) => {
             let image_checks = match (&args.image, &args.prove) {
                 (Some(name), _) => image::check(app, &client, name).await,
-                (None, Some(images)) => prove::check(app, &client, images, &args.probe).await,
+                (None, Some(images)) => prove::check(app, &client, images, &args.probe).await?,
                 (None, None) => Vec::new(),
             };
             checks.extend(check_cluster(&client, args, rechecks_node).await);

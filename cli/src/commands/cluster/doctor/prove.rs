@@ -16,6 +16,7 @@ use nube_present::health::speed::AREA;
 use nube_proto::v1::{AccessRole, Instance, Node, NodeState};
 use nube_types::ability::{Abilities, Ability};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 
 use self::journey::Journey;
 use self::project::{Image, Project};
@@ -58,36 +59,47 @@ fn failure(name: impl Into<String>, error: &Error) -> Check {
     Check::fail(AREA, name, first_line(error), todo)
 }
 
-/// Runs the proof, and deletes its project also after an error or a signal.
+/// Runs the proof, and deletes its project also after an error or a signal. It fails only if a second
+/// signal ends that too.
 pub async fn check(
     app: &App,
     client: &Client,
     images: &[String],
     probe: &(String, u16),
-) -> Vec<Check> {
+) -> Result<Vec<Check>> {
     let project = match create_project(app, client).await {
         Ok(project) => project,
-        Err(error) => return vec![failure("project", &error)],
+        Err(error) => return Ok(vec![failure("project", &error)]),
     };
     let proof = Proof {
         project: &project,
         progress: Progress::new(),
         probe,
     };
-    let mut checks = Vec::new();
-    let proven = tokio::select! {
-        proven = proof.run(client, images, &mut checks) => proven,
-        () = interruption() => Err(Error::failed("it was interrupted").hint("run this again")),
+    let (interrupt, interrupted) = oneshot::channel();
+    let prove_and_clean_up = async {
+        let mut checks = Vec::new();
+        let proven = tokio::select! {
+            proven = proof.run(client, images, &mut checks) => proven,
+            _ = interrupted => Err(Error::failed("it was interrupted").hint("run this again")),
+        };
+        checks.extend(proven.err().map(|error| failure("proof", &error)));
+        let track = proof.progress.track(&project.name);
+        track.doing("deleting");
+        if let Err(error) = project.delete().await {
+            let todo = delete_command(&project.name);
+            checks.push(Check::fail(AREA, "clean-up", first_line(&error), todo));
+        }
+        track.done("deleted");
+        checks
     };
-    checks.extend(proven.err().map(|error| failure("proof", &error)));
-    let track = proof.progress.track(&project.name);
-    track.doing("deleting");
-    if let Err(error) = project.delete().await {
-        let todo = delete_command(&project.name);
-        checks.push(Check::fail(AREA, "clean-up", first_line(&error), todo));
+    tokio::select! {
+        checks = prove_and_clean_up => Ok(checks),
+        () = two_signals(interrupt) => {
+            let error = Error::failed("the proof's clean-up was interrupted");
+            Err(error.hint(format!("`{}` finishes it", delete_command(&project.name))))
+        }
     }
-    track.done("deleted");
-    checks
 }
 
 fn delete_command(project: &str) -> String {
@@ -121,16 +133,27 @@ async fn create_project(app: &App, client: &Client) -> Result<Project> {
     Project::create(app, client).await
 }
 
-async fn interruption() {
-    let wait_for = async |kind| match signal(kind) {
-        Ok(mut signals) => drop(signals.recv().await),
-        // The signal then ends the process, and the guests expire.
-        Err(_) => std::future::pending().await,
-    };
+/// Reports the first signal to `interrupt`, and returns at the second.
+async fn two_signals(interrupt: oneshot::Sender<()>) {
     tokio::select! {
         () = wait_for(SignalKind::interrupt()) => {}
         () = wait_for(SignalKind::terminate()) => {}
         () = wait_for(SignalKind::hangup()) => {}
+    }
+    // The proof may have ended already.
+    interrupt.send(()).ok();
+    // A closed terminal sends SIGHUP more than once, which must not end the clean-up.
+    tokio::select! {
+        () = wait_for(SignalKind::interrupt()) => {}
+        () = wait_for(SignalKind::terminate()) => {}
+    }
+}
+
+async fn wait_for(kind: SignalKind) {
+    match signal(kind) {
+        Ok(mut signals) => drop(signals.recv().await),
+        // The signal then ends the process, and the guests expire.
+        Err(_) => std::future::pending().await,
     }
 }
 
