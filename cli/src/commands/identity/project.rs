@@ -5,7 +5,7 @@ mod closure;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
-use nube_present::quota::usage;
+use nube_present::quota::{UNLIMITED, usage};
 use nube_present::text::{escape, shell_word};
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
@@ -286,9 +286,22 @@ impl Flags {
     }
 }
 
+/// Returns a quota without limits on instances, SSH keys and images. The rest has the cluster's defaults.
+pub fn unlimited_quota() -> Quota {
+    Quota {
+        instances: UNLIMITED,
+        vcpus: UNLIMITED,
+        memory_mib: UNLIMITED,
+        disk_mib: UNLIMITED,
+        ssh_keys: UNLIMITED,
+        images: UNLIMITED,
+        image_mib: UNLIMITED,
+        ..Quota::default()
+    }
+}
+
 #[cfg(test)]
 mod test {
-    use nube_present::quota::UNLIMITED;
     use nube_present::resource::identity::project::isolation;
 
     use super::*;
@@ -338,17 +351,8 @@ mod test {
     fn projects_are_golden() {
         let mut free = sample("default");
         free.quota = Some(Quota {
-            instances: UNLIMITED,
-            vcpus: UNLIMITED,
-            memory_mib: UNLIMITED,
-            disk_mib: UNLIMITED,
-            ssh_keys: UNLIMITED,
-            images: UNLIMITED,
             addresses: UNLIMITED,
-            image_mib: UNLIMITED,
-            exposed_ports: 0,
-            names: 0,
-            devices: 0,
+            ..unlimited_quota()
         });
         let all = [free.clone(), sample("web")];
         let text = list(Style::default(), &all) + "\n" + &details(&all[1]);

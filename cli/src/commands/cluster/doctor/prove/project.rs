@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
-use nube_present::quota::UNLIMITED;
 use nube_proto::v1::{
     CreateProjectRequest, DiskFormat, GenerateSshKeyRequest, Instance, ListImagesRequest,
     ListProjectsRequest, Node, SetImageShareRequest,
@@ -16,6 +15,7 @@ use tempfile::TempDir;
 use crate::commands::App;
 use crate::commands::compute::guest_access::ssh::quote;
 use crate::commands::compute::instance;
+use crate::commands::identity::project::unlimited_quota;
 use crate::commands::storage::image;
 use crate::files;
 use crate::output::now_ms;
@@ -75,7 +75,8 @@ impl Project {
             request_id: request_id(),
             name: project.name.clone(),
             labels: super::super::launch::labels(),
-            quota: Some(unlimited()),
+            // The project needs an anchor on each host, whatever the cluster's default quota is.
+            quota: Some(unlimited_quota()),
         };
         caller.call("create project", request).await?;
         let prepared = project.prepare().await;
@@ -252,20 +253,6 @@ impl Project {
 
 fn request_id() -> String {
     uuid::Uuid::new_v4().to_string()
-}
-
-/// The project needs an anchor on each host, whatever the cluster's default quota is.
-fn unlimited() -> nube_proto::v1::Quota {
-    nube_proto::v1::Quota {
-        instances: UNLIMITED,
-        vcpus: UNLIMITED,
-        memory_mib: UNLIMITED,
-        disk_mib: UNLIMITED,
-        ssh_keys: UNLIMITED,
-        images: UNLIMITED,
-        image_mib: UNLIMITED,
-        ..Default::default()
-    }
 }
 
 /// Rebuilds the error that a command has printed among its progress lines.
