@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nube_client::error::{Context, Error, Result};
+use tempfile::NamedTempFile;
 
 /// Larger than any argument that the API accepts, so that the controllers' more specific errors
 /// normally apply.
@@ -136,6 +137,43 @@ impl Drop for Reserved {
     }
 }
 
+/// A new private file that gets its name only when it is complete, so that a process that is killed
+/// leaves nothing under that name. It is removed on drop.
+#[derive(Debug)]
+pub struct Partial {
+    path: PathBuf,
+    file: NamedTempFile,
+}
+
+impl Partial {
+    pub fn create(path: &Path) -> Result<Self> {
+        let name = format!("`{}`", path.display());
+        if path.symlink_metadata().is_ok() {
+            return Err(Error::failed(format!("{name} exists")));
+        }
+        let file = tempfile::Builder::new()
+            .prefix("cloudctl-")
+            .suffix(".partial")
+            .tempfile_in(path.with_file_name("."))
+            .context(name)?;
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+        })
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        let written = self.file.write_all(bytes);
+        written.context(format!("`{}`", self.path.display()))
+    }
+
+    /// Gives the file its name, unless another file has taken it meanwhile.
+    pub fn finish(self) -> Result<File> {
+        let named = self.file.persist_noclobber(&self.path);
+        named.context(format!("`{}`", self.path.display()))
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
@@ -155,6 +193,28 @@ mod test {
         let error = write_private(&path, b"other").expect_err("exists");
         assert!(error.render().contains("exists"), "{}", error.render());
         assert_eq!(std::fs::read(&path).expect("readable"), b"secret");
+    }
+
+    #[test]
+    fn a_partial_file_gets_its_name_only_when_it_is_complete() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("work.zip");
+        let mut interrupted = Partial::create(&path).expect("made");
+        interrupted.write(b"wh").expect("written");
+        assert!(!path.exists());
+
+        let mut repeated = Partial::create(&path).expect("the name is free");
+        repeated.write(b"whole").expect("written");
+        repeated.finish().expect("named");
+        let refusals = [
+            interrupted.finish().expect_err("never overwritten"),
+            Partial::create(&path).expect_err("never overwritten"),
+        ];
+        for error in refusals {
+            assert!(error.render().contains("exists"), "{error:?}");
+        }
+        assert_eq!(std::fs::read(&path).expect("kept"), b"whole");
+        assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 1);
     }
 
     #[test]

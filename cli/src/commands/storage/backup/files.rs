@@ -1,6 +1,5 @@
 //! `backup files` and `backup download`.
 
-use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -46,17 +45,28 @@ pub async fn download(app: &App, client: &Client, place: Place, to: Option<PathB
     let Some(saved) = save(download, to).await? else {
         return Ok(());
     };
-    let listing = backup::files(client, request).await?;
-    if let ([source], false) = (listing.files.as_slice(), listing.is_folder) {
-        // The file was private while it was incomplete. It now gets its original mode, without the
-        // set-ID bits and without write access for others.
-        let mode = std::fs::Permissions::from_mode(source.mode & 0o755);
-        saved
-            .file
-            .set_permissions(mode)
-            .context(quoted(&saved.path))?;
+    if let Err(error) = restore_mode(client, request, &saved.file).await {
+        let cause = error.lines().next().unwrap_or_default();
+        warn(&format!(
+            "the file is complete, but lacks its original permissions: {cause}"
+        ));
     }
     saved.print(app)
+}
+
+/// Gives a single file its original mode, without the set-ID bits and without write access for
+/// others. It was private while it was incomplete.
+async fn restore_mode(
+    client: &Client,
+    request: BackupFilesRequest,
+    file: &std::fs::File,
+) -> Result<()> {
+    let listing = backup::files(client, request).await?;
+    if let ([source], false) = (listing.files.as_slice(), listing.is_folder) {
+        let mode = std::fs::Permissions::from_mode(source.mode & 0o755);
+        file.set_permissions(mode).context("set the mode")?;
+    }
+    Ok(())
 }
 
 /// A download that is complete.
@@ -94,18 +104,13 @@ pub async fn save(mut download: Download, to: Option<PathBuf>) -> Result<Option<
     let path = to
         .or(suggested)
         .ok_or_else(|| Error::usage("it has no name; give one with --to"))?;
-    let shown = quoted(&path);
-    let file = files::create_private(&path);
+    let file = files::Partial::create(&path);
     let mut file = file.map_err(|error| error.hint("name a file that does not exist with --to"))?;
-    let received = receive(&mut download, |data| file.write_all(data).context(&shown)).await;
-    if received.is_err() {
-        // An incomplete file must not be mistaken for the whole.
-        std::fs::remove_file(&path).context(&shown)?;
-    }
+    let size_bytes = receive(&mut download, |data| file.write(data)).await?;
     Ok(Some(Saved {
         path,
-        file,
-        size_bytes: received?,
+        file: file.finish()?,
+        size_bytes,
     }))
 }
 
