@@ -325,7 +325,9 @@ struct Tries<'a> {
     all_refused: bool,
     /// Whether the user was notified that the call is slow.
     noticed: bool,
-    /// The first failure of a certificate. It ends the call once every controller has been tried.
+    /// The number of failures since a controller last answered.
+    unanswered: u32,
+    /// The first failure of a certificate since then. It ends the call after a round without an answer.
     rejection: Option<Error>,
 }
 
@@ -337,6 +339,7 @@ impl<'a> Tries<'a> {
             failures: 0,
             all_refused: true,
             noticed: false,
+            unanswered: 0,
             rejection: None,
         }
     }
@@ -371,6 +374,12 @@ impl<'a> Tries<'a> {
         let verdict = retry::verdict(status);
         self.failures = self.failures.saturating_add(1);
         self.all_refused &= verdict == Verdict::RetryRefused;
+        if by_controller(status) {
+            self.unanswered = 0;
+            self.rejection = None;
+        } else {
+            self.unanswered = self.unanswered.saturating_add(1);
+        }
         let reason = retry::reason(status);
         if verdict == Verdict::Final {
             if by_controller(status) {
@@ -385,12 +394,13 @@ impl<'a> Tries<'a> {
                 )
             });
         }
-        let is_round_over = self.failures as usize >= self.client.targets.len()
-            || self.started.elapsed() >= self.deadline();
-        if let Some(rejection) = self.rejection.take_if(|_| is_round_over) {
+        let is_late = self.started.elapsed() >= self.deadline();
+        let answers_nowhere = self.unanswered as usize >= self.client.targets.len()
+            || (is_late && self.unanswered == self.failures);
+        if let Some(rejection) = self.rejection.take_if(|_| answers_nowhere) {
             return Err(rejection);
         }
-        if self.started.elapsed() >= self.deadline() {
+        if is_late {
             return Err(self.gave_up(action, address, status, &reason));
         }
         if !self.noticed && self.started.elapsed() >= retry::NOTICE_AFTER {

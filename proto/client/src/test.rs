@@ -19,7 +19,7 @@ use tonic::transport::server::Router;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status};
 
-use super::{Client, Stamp, Target, Transport, tuned};
+use super::{Client, Stamp, Target, Transport, Tries, tuned};
 use crate::error::Exit;
 
 /// A server that answers the first calls with the errors in `fail`, and remembers the
@@ -309,4 +309,25 @@ fn one_request_id_is_for_one_mutation() {
     assert!(client.allow_mutations(1).is_ok());
     let error = client.allow_mutations(2).expect_err("one id");
     assert!(error.render().contains("one mutation, not 2"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_certificate_ends_a_call_only_if_no_controller_answers() {
+    let client = client(&[dead_address().await; 3], None);
+    let untrusted = std::io::Error::other("invalid peer certificate: UnknownIssuer");
+    let untrusted = Status::from_error(Box::new(untrusted));
+    let electing = Status::unavailable("no leader");
+    let mut tries = Tries::new(&client);
+    for status in [&untrusted, &electing, &electing].repeat(2) {
+        tries.failed("list", "here", status).expect("it goes on");
+    }
+    for _ in 0..2 {
+        tries
+            .failed("list", "here", &untrusted)
+            .expect("it goes on");
+    }
+    let error = tries
+        .failed("list", "here", &untrusted)
+        .expect_err("a whole round");
+    assert!(error.render().contains("CA was replaced"), "{error:?}");
 }
