@@ -42,6 +42,7 @@ pub struct Error {
     hint: Option<String>,
     /// Boxed: most errors have none, and every result would carry its size.
     refusal: Option<Box<Refusal>>,
+    is_untrusted: bool,
 }
 
 /// Structured details of a controller's error.
@@ -73,6 +74,7 @@ impl Error {
             details: Vec::new(),
             hint: None,
             refusal: None,
+            is_untrusted: false,
         }
     }
 
@@ -84,6 +86,14 @@ impl Error {
     /// An error with exit code 2.
     pub fn usage(message: impl Display) -> Self {
         Self::new(Exit::Usage, message)
+    }
+
+    /// A connection has failed, because one side does not accept the other's certificate.
+    pub fn untrusted(message: impl Display) -> Self {
+        Self {
+            is_untrusted: true,
+            ..Self::new(Exit::Unavailable, message)
+        }
     }
 
     /// An invalid field that the client found by itself.
@@ -174,6 +184,7 @@ impl Error {
                     .unwrap_or_default(),
                 subject,
             })),
+            is_untrusted: false,
         }
     }
 
@@ -195,6 +206,11 @@ impl Error {
     pub fn is_unauthenticated(&self) -> bool {
         let refusal = self.refusal.as_ref();
         refusal.is_some_and(|refusal| refusal.code == Code::Unauthenticated)
+    }
+
+    /// Whether the call has ended at a certificate that one side does not accept.
+    pub fn is_untrusted(&self) -> bool {
+        self.is_untrusted
     }
 
     /// Whether the controller is older than the call.

@@ -387,7 +387,7 @@ impl<'a> Tries<'a> {
             }
             // A removed controller may still answer at its address, with a CA that has been replaced.
             self.rejection.get_or_insert_with(|| {
-                Error::new(Exit::Unavailable, format!("{action}: {address}: {reason}")).hint(
+                Error::untrusted(format!("{action}: {address}: {reason}")).hint(
                     "check `ca`, `cert` and `key`: `cloudctl context show` names the files. If the \
                      cluster's CA was replaced, a tenant logs in again, and an operator runs \
                      `cloud-controller certify-operator` on a controller's host",

@@ -329,5 +329,5 @@ async fn a_certificate_ends_a_call_only_if_no_controller_answers() {
     let error = tries
         .failed("list", "here", &untrusted)
         .expect_err("a whole round");
-    assert!(error.render().contains("CA was replaced"), "{error:?}");
+    assert!(error.is_untrusted(), "{error:?}");
 }

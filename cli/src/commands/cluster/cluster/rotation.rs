@@ -166,6 +166,15 @@ async fn follow(client: &Client) -> Result<Ca> {
     }
 }
 
+/// Returns whether an answer shows that the controllers have left a leaked CA. They then refuse a
+/// client that depends on it. Any other error, such as a timeout, shows nothing.
+fn shows_change(answer: &Result<Ca>) -> bool {
+    match answer {
+        Ok(ca) => ca.stage() != CaStage::Controllers,
+        Err(error) => error.is_untrusted() || error.is_unauthenticated(),
+    }
+}
+
 async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Result<()> {
     let request = RotateCaRequest {
         request_id: client.request_id(),
@@ -173,10 +182,17 @@ async fn rotate_leaked_ca(app: &App, client: &Client, fingerprint: String) -> Re
     };
     let begun = client.call("rotate the CA", request).await?;
     // An operator certificate that is issued before the controllers have changed would become
-    // invalid too, so wait for the change. It shows in their refusal of this client's certificate.
+    // invalid too, so wait for the change.
     let mut waiter = Waiter::new(FOLLOW_MAX);
-    let is_changing = |ca: Ca| ca.stage() == CaStage::Controllers;
-    while get(client).await.is_ok_and(is_changing) && waiter.again().await {}
+    while !shows_change(&get(client).await) {
+        if !waiter.again().await {
+            warn(
+                "the controllers have not confirmed the change; a certificate that is issued before it \
+                 ends too, so repeat `certify-operator` if the new one is refused",
+            );
+            break;
+        }
+    }
     app.output.message(&begun, |_| {
         "The controllers are changing to the new CA, and all operator certificates end. On a \
          controller's host, run:\n  cloud-controller certify-operator\n  cloudctl cluster rotate-secret \
@@ -249,4 +265,20 @@ pub async fn rotate_secret(app: &App, args: RotateSecret) -> Result<()> {
         text.extend(rotated.next_steps.iter().map(|step| format!("- {}\n", escape(step))));
         text
     })
+}
+
+#[cfg(test)]
+mod test {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn of_all_errors_only_a_refused_certificate_shows_a_change_of_the_ca() {
+        let after = |status: Status| shows_change(&Err(Error::from_status("get", &status)));
+        assert!(after(Status::unauthenticated("revoked")));
+        assert!(shows_change(&Err(Error::untrusted("unknown issuer"))));
+        assert!(!after(Status::unavailable("no leader")));
+        assert!(!after(Status::internal("a fault")));
+    }
 }
