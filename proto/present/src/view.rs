@@ -143,6 +143,7 @@ impl Value {
 
     pub fn or_dash(mut self) -> Self {
         self.text = or_dash(&self.text);
+        self.exact = self.exact.as_deref().map(or_dash);
         self
     }
 }
@@ -308,5 +309,17 @@ impl List {
             none: V::NONE,
             footnotes: resources.iter().filter_map(V::footnote).collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_column_without_labels_has_a_dash_also_when_it_is_wide() {
+        let value = Value::labels(&Labels::new()).or_dash();
+        assert_eq!(value.text, "-");
+        assert_eq!(value.exact.as_deref(), Some("-"));
     }
 }
