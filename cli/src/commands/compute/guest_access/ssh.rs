@@ -56,20 +56,29 @@ pub async fn run(app: &App, args: Ssh) -> Result<u8> {
         command.arg("--").args(&args.command);
     }
     let code = session.run(command, "ssh").await?;
-    if code == SSH_FAILED && instance.ssh_key_ids.is_empty() {
-        let name = escape(&instance.name);
-        eprintln!(
-            "hint: `{name}` has no SSH key; `cloudctl ssh-key attach --help` shows how to add one"
-        );
-    } else if code == SSH_FAILED && args.login.user.is_none() && instance.has_user_data {
-        let user = escape(&instance.user);
-        let name = escape(&instance.name);
-        eprintln!(
-            "hint: if permission was denied: user-data with `users` but without `default` removes \
-             the default user `{user}`; try `cloudctl ssh -l USER {name}`"
-        );
+    if code == SSH_FAILED
+        && let Some(hint) = failure_hint(&instance, args.login.user.is_none())
+    {
+        eprintln!("hint: {}", escape(&hint));
     }
     Ok(code)
+}
+
+/// Names what may have kept OpenSSH from logging in. Its exit code does not give the cause.
+fn failure_hint(instance: &Instance, is_default_user: bool) -> Option<String> {
+    let Instance { name, user, .. } = instance;
+    if instance.ssh_key_ids.is_empty() {
+        return Some(format!(
+            "`{name}` has no SSH key; `cloudctl ssh-key attach --help` shows how to add one"
+        ));
+    }
+    (is_default_user && instance.has_user_data).then(|| {
+        format!(
+            "if permission was denied: your key may have been revoked, and `cloudctl show {name}` \
+             lists the valid ones; or user-data with `users` but without `default` has removed the \
+             user `{user}`, so try `cloudctl ssh -l USER {name}`"
+        )
+    })
 }
 
 /// The options and temporary known_hosts file of one connection.

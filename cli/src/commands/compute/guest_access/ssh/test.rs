@@ -137,3 +137,18 @@ fn exit_codes_are_passed_on() {
     assert_eq!(exit_code(ExitStatus::from_raw(255 << 8)), 255);
     assert_eq!(exit_code(ExitStatus::from_raw(9)), 137);
 }
+
+#[test]
+fn a_failed_login_is_not_blamed_on_user_data_alone() {
+    let mut instance = sample("web", InstanceState::Running);
+    instance.has_user_data = true;
+    instance.ssh_key_ids = vec!["key-0000000000000001".to_owned()];
+    let hint = failure_hint(&instance, true).expect("a hint");
+    assert!(
+        hint.contains("revoked") && hint.contains("-l USER"),
+        "{hint}"
+    );
+    instance.ssh_key_ids.clear();
+    let hint = failure_hint(&instance, true).expect("a hint");
+    assert!(hint.starts_with("`web` has no SSH key"), "{hint}");
+}
