@@ -3,6 +3,9 @@
 
 /// Nube's keys and tokens have at least this length. Of its names and IDs, only a UUID is as long.
 const SECRET_CHARS_MIN: usize = 32;
+/// The name of a person's principal is the start of their e-mail address, `-`, and this many
+/// hexadecimal digits.
+const PERSON_DIGITS: usize = 10;
 /// An agent's error has the guest's output after these words.
 const CONSOLE_QUOTE: &str = "its console ends with";
 
@@ -15,6 +18,7 @@ pub fn redact(text: &str) -> String {
         };
         let line = replace_runs(line, is_in_url, without_url_secrets);
         let line = replace_runs(&line, is_in_email, without_email);
+        let line = replace_runs(&line, is_in_token, without_local_part);
         redacted += &replace_runs(&line, is_in_token, without_token);
         redacted += ending;
     }
@@ -64,6 +68,19 @@ fn without_email(word: &str) -> String {
     if is_address { "[e-mail]" } else { word }.to_owned()
 }
 
+/// Keeps only the digits of a person's name, which tell people apart.
+fn without_local_part(word: &str) -> String {
+    let is_suffix = |digits: &str| {
+        digits.len() == PERSON_DIGITS && digits.chars().all(|c| c.is_ascii_hexdigit())
+    };
+    match word.split_once('-') {
+        Some((local, digits)) if !local.is_empty() && is_suffix(digits) => {
+            format!("[person]-{digits}")
+        }
+        _ => word.to_owned(),
+    }
+}
+
 /// Replaces a long word that looks random. One without digits and in a single case stays, such as
 /// the name of a field or a metric.
 fn without_token(word: &str) -> String {
@@ -91,6 +108,10 @@ mod test {
             (
                 "url=https://me:pw@chat.example/T1/B2?key=3 failed".to_owned(),
                 "url=https://chat.example/[path] failed",
+            ),
+            (
+                "actor=\"user/annlee-0a1b2c3d4e\"".to_owned(),
+                "actor=\"user/[person]-0a1b2c3d4e\"",
             ),
             (format!("nubejoin1.{token}."), "nubejoin1.[token]."),
             (format!("\"{}\"", "0f".repeat(36)), "\"[token]\""),
