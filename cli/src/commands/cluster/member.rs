@@ -1,7 +1,7 @@
 //! Membership commands: `cluster add|remove|promote|set-address` and `node add`.
 
 use nube_client::Client;
-use nube_client::error::Result;
+use nube_client::error::{Error, Exit, Result};
 use nube_present::text::{shell_word, time};
 use nube_proto::rpc;
 use nube_proto::v1::{
@@ -69,11 +69,23 @@ fn change(client: &Client, member_id: u64) -> ChangeMemberRequest {
     }
 }
 
+/// A removal cannot bring a lost quorum back, although that is when an operator tries it.
+fn advise_on_quorum(error: Error) -> Error {
+    match error.exit() == Exit::Unavailable && !error.is_untrusted() {
+        true => error.hint(
+            "a removal needs a majority of the controllers, so start those that are down; if a \
+             majority is gone for good, restore the cluster as in docs/operations/backup-restore.md",
+        ),
+        false => error,
+    }
+}
+
 pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     let request = change(client, member);
     let done = client
         .call("remove member", rpc::RemoveMember(request))
-        .await?;
+        .await
+        .map_err(advise_on_quorum)?;
     // A stopped controller does not hear of its removal, and `up` would start it again.
     let dir = app.cloud_dir()?;
     if app.locations()?.config_dir() == dir
@@ -115,6 +127,15 @@ pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn a_removal_without_a_quorum_points_to_a_restore() {
+        let text = |status: tonic::Status| {
+            advise_on_quorum(Error::from_status("remove member", &status)).render()
+        };
+        assert!(text(tonic::Status::unavailable("no leader")).contains("restore the cluster"));
+        assert!(!text(tonic::Status::not_found("no member 9")).contains("restore"));
+    }
 
     #[test]
     fn the_join_command_can_be_pasted() {
