@@ -124,9 +124,9 @@ pub(super) fn choose_header<'a>(
     choices: &Choices,
 ) -> Result<Option<Header<'a>>, String> {
     let mut header = find_header(records);
-    for (heading, wanted) in [
-        (Heading::Email, &choices.email_column),
-        (Heading::Team, &choices.team_column),
+    for (heading, content, wanted) in [
+        (Heading::Email, "addresses", &choices.email_column),
+        (Heading::Team, "teams", &choices.team_column),
     ] {
         let wanted = clean(wanted).to_lowercase();
         if wanted.is_empty() {
@@ -134,7 +134,8 @@ pub(super) fn choose_header<'a>(
         }
         let mut column = None;
         if heading != Heading::Team || wanted != NO_TEAMS {
-            let (record, position) = find_column(records, &wanted)?;
+            let (record, position) = find_column(records, &wanted)
+                .map_err(|cause| format!("the chosen column of {content} is missing: {cause}"))?;
             if header
                 .as_ref()
                 .is_none_or(|header| header.record.number != record.number)

@@ -151,11 +151,11 @@ fn email_column(header: &Header, body: &[&Record]) -> Result<usize, String> {
     match (columns.pop_first(), columns.pop_first()) {
         (Some(column), None) => Ok(column),
         (None, _) => Err(format!(
-            "row {number}: no column under {} has e-mail addresses; add a column `Email`, or choose the column of user names and give a domain",
+            "row {number}: no column under {} has e-mail addresses; add a column `Email`, or choose the column of user names with --email-column and give a domain with --domain",
             quote(&header.record.line())
         )),
         (first, second) => Err(format!(
-            "row {number}: both {} and {} have addresses; name the right column `Email`",
+            "row {number}: both {} and {} have addresses; name the right column `Email`, or choose it with --email-column",
             quote(header.record.field(first)),
             quote(header.record.field(second))
         )),

@@ -255,6 +255,10 @@ fn the_teacher_chooses_columns_and_a_domain() {
     );
     let refusal = read(file, "User", "").expect_err("no such column");
     assert!(
+        refusal.contains("column of addresses is missing"),
+        "{refusal}"
+    );
+    assert!(
         refusal.contains("the first row is `Login, Group, Lab`"),
         "{refusal}"
     );
