@@ -95,6 +95,9 @@ fn ingress_rules_decide_by_port_group_and_range() {
                   --from 10.0.0.4` would let it pass";
     assert!(answer.summary.ends_with(advice), "{}", answer.summary);
     let default = security_group::default_id(PROJECT);
+    cluster.launch("both", 1, NETWORK, &[default, closed]);
+    let summary = explained(&cluster, "vault", "both", "tcp 443").summary;
+    assert!(summary.contains("add-rule closed --ingress"), "{summary}");
     cluster.allow(closed, (400, 500), Peer::Group(default));
     assert_eq!(verdict(&cluster, "web", "vault", "tcp 443"), "yes");
     assert_eq!(

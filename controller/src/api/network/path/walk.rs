@@ -308,7 +308,11 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         self.is_open_to_some = checked.is_open_to_some;
-        let group = groups.first().map_or("GROUP", |group| group.name.as_str());
+        // A rule in the default group would also open every instance that has no group of its own.
+        let is_default =
+            |group: &&SecurityGroup| group.id == security_group::default_id(group.project);
+        let narrowest = groups.iter().min_by_key(is_default);
+        let group = narrowest.map_or("GROUP", |group| group.name.as_str());
         let protocol = convert::protocol_word(packet.protocol);
         let port = match packet.port {
             0 => String::new(),
