@@ -2,12 +2,14 @@
 
 pub mod args;
 
+use jiff::tz::TimeZone;
 use nube_client::error::{Error, Result};
 use nube_client::{Client, class};
 use nube_present::resource::identity::child::spreadsheet;
 use nube_present::view::{List, View};
 use nube_proto::v1::{
-    AllowChildrenRequest, Child, CreateChildRequest, ListChildrenResponse, UpdateChildRequest,
+    AllowChildrenRequest, Child, ChildLimits, ChildQuota, CreateChildRequest, ListChildrenResponse,
+    UpdateChildRequest,
 };
 
 use self::args::{Child as Verb, Settings};
@@ -34,7 +36,7 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 name,
                 quota: Some(settings.quota()),
-                limits: Some(settings.limits()),
+                limits: Some(settings.limits(&TimeZone::UTC)?),
             };
             app.output
                 .details(&client.call("create child", request).await?)
@@ -42,8 +44,9 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
         Verb::List => print(app, class::children(client, "").await?, by_project),
         Verb::Update { child, settings } => {
             require_change(&settings)?;
+            let limits = settings.limits(&TimeZone::UTC)?;
             app.output
-                .details(&update(client, &child, &settings).await?)
+                .details(&update(client, &child, settings.quota(), limits).await?)
         }
     }
 }
@@ -91,12 +94,17 @@ pub fn require_change(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-pub async fn update(client: &Client, child: &str, settings: &Settings) -> Result<Child> {
+pub async fn update(
+    client: &Client,
+    child: &str,
+    quota: ChildQuota,
+    limits: ChildLimits,
+) -> Result<Child> {
     let request = UpdateChildRequest {
         request_id: client.request_id(),
         child: child.to_owned(),
-        quota: Some(settings.quota()),
-        limits: Some(settings.limits()),
+        quota: Some(quota),
+        limits: Some(limits),
     };
     client.call("update child", request).await
 }

@@ -8,13 +8,14 @@ mod selection;
 mod term;
 
 use futures::{StreamExt, stream};
-use nube_client::error::{Error, Result};
+use jiff::tz::TimeZone;
+use nube_client::error::{Error, Exit, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, class};
 use nube_present::resource::identity::child::{classes, earlier_end, links, title};
 use nube_present::text::plural;
 use nube_proto::v1::{
-    Child, ChildAction, ChildState, ControlChildRequest, SetClassTemplateRequest,
+    Child, ChildAction, ChildState, ControlChildRequest, SetClassTemplateRequest, Timetable,
 };
 use nube_types::limits::REPLACED_DISK_DAYS;
 use serde_json::json;
@@ -24,7 +25,7 @@ use self::selection::select;
 use super::child;
 use crate::commands::App;
 use crate::commands::storage::image;
-use crate::output::progress::Progress;
+use crate::output::progress::{Progress, warn};
 use crate::output::table::{self, Fields, Tone, Value};
 use crate::{confirm, output};
 
@@ -69,11 +70,13 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
         } => {
             child::require_change(&settings)?;
             let children = select(client, &students).await?;
-            if let Some(effect) = earlier_end(&children, &settings.limits()) {
+            let limits = settings.limits(&time_zone(client, &students.class, None).await?)?;
+            if let Some(effect) = earlier_end(&children, &limits) {
                 confirm::ask_at_terminal(confirm, &effect, &students.class)?;
             }
-            let update =
-                async |child: &Child| child::update(client, &child.project_id, &settings).await;
+            let update = async |child: &Child| {
+                child::update(client, &child.project_id, settings.quota(), limits.clone()).await
+            };
             change_each(app, client, &children, "updated", update).await
         }
         Verb::Delete { students, confirm } => {
@@ -93,6 +96,29 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
             }
         }
     }
+}
+
+/// Returns the zone of the hours that a class gets or else has, and UTC for a class without hours.
+async fn time_zone(client: &Client, name: &str, new_hours: Option<Timetable>) -> Result<TimeZone> {
+    let hours = match new_hours {
+        Some(hours) => Some(hours),
+        None => match class::get(client, name).await {
+            Ok(class) => class.hours,
+            Err(error) if error.exit() == Exit::Unavailable => return Err(error),
+            // The class is new, its controller is of 0.4.0, or the next call reports the refusal.
+            Err(_) => None,
+        },
+    };
+    let Some(hours) = hours else {
+        return Ok(TimeZone::UTC);
+    };
+    Ok(TimeZone::get(&hours.time_zone).unwrap_or_else(|_unknown| {
+        warn(&format!(
+            "this machine does not know the zone `{}`, so it reads dates in UTC",
+            hours.time_zone
+        ));
+        TimeZone::UTC
+    }))
 }
 
 async fn change_template(app: &App, client: &Client, args: args::Template) -> Result<()> {

@@ -1,6 +1,8 @@
 //! Arguments of `child`, and the limits that `class` shares.
 
 use clap::{Args, Subcommand, ValueEnum};
+use jiff::tz::TimeZone;
+use nube_client::error::Error;
 use nube_present::expiry::parse_span;
 use nube_present::quota::{parse_count, parse_size};
 use nube_present::resource::identity::child;
@@ -77,10 +79,11 @@ pub struct Settings {
     /// Whether instances `sleep` or `stop` at the limit. In a new child they sleep.
     #[arg(long, value_name = "ACTION", hide_possible_values = true)]
     at_limit: Option<AtLimit>,
-    /// When instances stop: the end of a UTC day such as 2027-07-31, a time such as
-    /// 2027-07-31T18:00+02:00, a duration from now such as 90d, or `never`.
-    #[arg(long, value_name = "DATE", value_parser = parse_end)]
-    ends: Option<u64>,
+    /// When instances stop: the end of a day such as 2027-07-31, a time such as
+    /// 2027-07-31T18:00+02:00, a duration from now such as 90d, or `never`. Dates are in UTC, but
+    /// `class` uses the zone of the class's hours if it has any.
+    #[arg(long, value_name = "DATE")]
+    ends: Option<String>,
     /// Time from the end until the child is deleted with its contents. A new child has 14d.
     #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
     grace: Option<u32>,
@@ -126,20 +129,22 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn limits(&self) -> ChildLimits {
+    /// Returns the limits, with `--ends` read in `zone`.
+    pub fn limits(&self, zone: &TimeZone) -> Result<ChildLimits, Error> {
+        let ends_at_ms = self.ends.as_deref().map(|text| parse_end(text, zone));
         let types = self
             .allowed_types
             .as_deref()
             .map(|types| if types == "all" { "" } else { types });
-        ChildLimits {
+        Ok(ChildLimits {
             spending_nanos: self.limit,
             monthly: self.per.map(|period| period == Period::Month),
             sleep_at_limit: self.at_limit.map(|action| action == AtLimit::Sleep),
             instance_types: types.map(str::to_owned),
             idle_sleep_seconds: self.sleep_after,
-            ends_at_ms: self.ends,
+            ends_at_ms: ends_at_ms.transpose()?,
             grace_seconds: self.grace,
-        }
+        })
     }
 
     pub fn quota(&self) -> ChildQuota {
@@ -167,14 +172,31 @@ fn parse_limit(text: &str) -> Result<i64, String> {
     }
 }
 
-fn parse_end(text: &str) -> Result<u64, String> {
+fn parse_end(text: &str, zone: &TimeZone) -> Result<u64, Error> {
     match text {
         "never" => Ok(0),
-        _ => child::parse_future(text, now_ms(), &jiff::tz::TimeZone::UTC),
+        _ => child::parse_future(text, now_ms(), zone)
+            .map_err(|rule| Error::usage(format!("--ends `{text}`: {rule}"))),
     }
 }
 
 fn parse_grace(text: &str) -> Result<u32, &'static str> {
     let seconds = parse_span(text).and_then(|seconds| seconds.try_into().ok());
     seconds.ok_or("a duration such as 12h or 14d")
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn an_end_date_is_read_in_the_given_zone() {
+        let settings = Settings {
+            ends: Some("2999-07-31".to_owned()),
+            ..Settings::default()
+        };
+        let end_ms = |zone: TimeZone| settings.limits(&zone).expect("a date").ends_at_ms();
+        let western = TimeZone::fixed(jiff::tz::offset(-8));
+        assert_eq!(end_ms(western) - end_ms(TimeZone::UTC), 8 * 3_600_000);
+    }
 }

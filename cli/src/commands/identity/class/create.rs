@@ -17,13 +17,15 @@ use crate::{confirm, files};
 
 pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
     let name = args.name;
-    let limits = args.settings.limits();
-    let ends = time(limits.ends_at_ms());
     let week = args
         .hours
         .map(|lessons| Week::new(lessons, args.zone, args.lead));
+    let hours = week.map(|week| week.message(args.binding)).transpose()?;
+    let zone = super::time_zone(client, &name, hours.clone()).await?;
+    let limits = args.settings.limits(&zone)?;
+    let ends = time(limits.ends_at_ms());
     let spec = ClassSpec {
-        hours: week.map(|week| week.message(args.binding)).transpose()?,
+        hours,
         name: name.clone(),
         roster: files::read_argument(&args.roster)?.into(),
         image: args.image.unwrap_or_default(),
