@@ -57,6 +57,7 @@ use crate::host::cgroup::Cgroups;
 use crate::host::pci::Pci;
 use crate::host::process::{self, Run};
 use crate::host::tcp_probe::probe;
+use crate::host::uid::Held;
 use crate::host::{blocking, lock};
 use crate::network::guests::Guests;
 use crate::network::meter::Meter;
@@ -84,7 +85,7 @@ pub struct LocalDriver {
     host: Arc<Host>,
     qemu: Qemu,
     containers: Containers,
-    held_uids: Mutex<BTreeMap<InstanceId, u32>>,
+    held_uids: Mutex<BTreeMap<InstanceId, Held>>,
     slots: Mutex<HashMap<InstanceId, Arc<tokio::sync::Mutex<Slot>>>>,
     /// Ports outlive runs, so that following a log works across a stop and a start.
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,

@@ -21,6 +21,13 @@ pub struct Ranges {
     pub container_base: Option<u32>,
 }
 
+/// The uids of one instance. It keeps them through a change of the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Held {
+    pub uid: u32,
+    pub first_container_uid: u32,
+}
+
 /// Returns the first uid of a container whose record names none.
 pub const fn derived_container_uid(instance_uid: u32) -> u32 {
     DERIVED_FIRST + (instance_uid % DERIVED_RANGES) * CONTAINER_UIDS
@@ -39,9 +46,19 @@ impl Ranges {
         self.base + VM_IDS - 1
     }
 
-    /// Returns the lowest uid that no record holds.
-    pub fn lowest_free(self, held: &BTreeSet<u32>) -> Option<u32> {
-        (self.base..self.of_snapshot_builder()).find(|uid| !held.contains(uid))
+    /// Returns the lowest uid that is free, and whose container's range is free too. After a change
+    /// of the configuration, that range may belong to an instance with another uid.
+    pub fn lowest_free(self, held: &[Held]) -> Option<Held> {
+        let uids = BTreeSet::from_iter(held.iter().map(|held| held.uid));
+        // Ranges start at multiples of their size, so two are either the same or disjoint.
+        let ranges = BTreeSet::from_iter(held.iter().map(|held| held.first_container_uid));
+        (self.base..self.of_snapshot_builder())
+            .filter(|uid| !uids.contains(uid))
+            .map(|uid| Held {
+                uid,
+                first_container_uid: self.first_container_uid(uid),
+            })
+            .find(|candidate| !ranges.contains(&candidate.first_container_uid))
     }
 
     /// Returns the first uid of the container of the instance with this uid. It is `None` without
@@ -52,12 +69,16 @@ impl Ranges {
         Some(self.container_base? + position * CONTAINER_UIDS)
     }
 
+    fn first_container_uid(self, instance_uid: u32) -> u32 {
+        self.container_uid(instance_uid)
+            .unwrap_or(derived_container_uid(instance_uid))
+    }
+
     /// Returns all uids that guests may get.
     fn all(self) -> impl Iterator<Item = Range<u32>> {
         let instances = self.base..self.base + VM_IDS;
         let containers = instances.clone().map(move |uid| {
-            let first = self.container_uid(uid);
-            let first = first.unwrap_or(derived_container_uid(uid));
+            let first = self.first_container_uid(uid);
             first..first + CONTAINER_UIDS
         });
         std::iter::once(instances).chain(containers)
@@ -102,10 +123,34 @@ mod test {
 
     #[test]
     fn the_lowest_gap_is_taken_and_a_full_range_yields_none() {
-        let held = BTreeSet::from([1_000_000, 1_000_002]);
-        assert_eq!(OLD_HOST.lowest_free(&held), Some(1_000_001));
-        let all = (1_000_000..OLD_HOST.of_snapshot_builder()).collect();
+        let with_uid = |uid| Held {
+            uid,
+            first_container_uid: derived_container_uid(uid),
+        };
+        let held = [1_000_000, 1_000_002].map(with_uid);
+        assert_eq!(OLD_HOST.lowest_free(&held), Some(with_uid(1_000_001)));
+        let all = Vec::from_iter((1_000_000..OLD_HOST.of_snapshot_builder()).map(with_uid));
         assert_eq!(OLD_HOST.lowest_free(&all), None);
+    }
+
+    #[test]
+    fn a_new_uid_base_gives_no_container_the_range_of_another() {
+        for container_base in [None, Some(0x7000_0000)] {
+            let before = Ranges {
+                container_base,
+                ..OLD_HOST
+            };
+            let after = Ranges {
+                base: before.base + DERIVED_RANGES,
+                container_base,
+            };
+            let old = before.lowest_free(&[]).expect("a free uid");
+            let next = Held {
+                uid: after.base + 1,
+                first_container_uid: old.first_container_uid + CONTAINER_UIDS,
+            };
+            assert_eq!(after.lowest_free(&[old]), Some(next));
+        }
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! Creates what an instance needs before its process can start: record, disk, cgroup and port.
 //! Every step is idempotent, and the record is written before anything that it describes.
 
-use std::collections::BTreeSet;
-
 use nube_types::InstanceId;
 
 use super::{LocalDriver, Slot};
@@ -112,18 +110,18 @@ impl LocalDriver {
 
     fn allocate_uid(&self, instance: InstanceId) -> Result<u32, DriverError> {
         let mut held = lock(&self.held_uids);
-        if let Some(uid) = held.get(&instance) {
-            return Ok(*uid);
+        if let Some(own) = held.get(&instance) {
+            return Ok(own.uid);
         }
-        let taken: BTreeSet<u32> = held.values().copied().collect();
-        let uid = self
+        let taken = Vec::from_iter(held.values().copied());
+        let free = self
             .host
             .config
             .uids
             .lowest_free(&taken)
             .ok_or_else(|| DriverError::host("allocate uid", "all are taken"))?;
-        held.insert(instance, uid);
-        Ok(uid)
+        held.insert(instance, free);
+        Ok(free.uid)
     }
 
     /// Creates the cgroup and the port. It does so once for each record while this agent runs.

@@ -15,21 +15,26 @@ use crate::driver::clean;
 use crate::error::DriverError;
 use crate::guest::PortSpec;
 use crate::host::lock;
+use crate::host::uid::Held;
 use crate::runtime::qemu::boot_snapshot;
 use crate::sandbox::record;
 use crate::sandbox::record::Record;
 use crate::volume::ceph;
 
-/// Returns the uid of each instance that has a record.
-pub(super) fn held_uids(instances: &std::path::Path) -> io::Result<BTreeMap<InstanceId, u32>> {
-    let with_uid = |id| {
+/// Returns the uids of each instance that has a record.
+pub(super) fn held_uids(instances: &std::path::Path) -> io::Result<BTreeMap<InstanceId, Held>> {
+    let with_uids = |id| {
         let directory = record::Directory::for_instance(instances, id);
         // A record that cannot be read is reported by `recover`.
         let record = directory.read().ok().flatten()?;
-        Some((id, record.uid))
+        let held = Held {
+            uid: record.uid,
+            first_container_uid: record.first_container_uid(),
+        };
+        Some((id, held))
     };
     let (ids, _foreign) = record::list(instances)?;
-    Ok(ids.into_iter().filter_map(with_uid).collect())
+    Ok(ids.into_iter().filter_map(with_uids).collect())
 }
 
 fn fault(error: io::Error) -> DriverError {
