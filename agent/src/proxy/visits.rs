@@ -76,17 +76,26 @@ async fn recent(admin: &Admin) -> io::Result<BTreeMap<String, bool>> {
     Ok(visits.collect())
 }
 
-/// Returns those of the visits that have lost their access, or `None` if no controller can tell.
-async fn ask_controllers(controllers: &Controllers, visits: &[String]) -> Option<Vec<String>> {
+/// Returns those of the visits that have lost their access. It fails if every connected controller
+/// does. Without a connection, the visits go on, and the session reports the cause.
+async fn ask_controllers(controllers: &Controllers, visits: &[String]) -> io::Result<Vec<String>> {
+    let mut last_cause = None;
     for (_, channel) in controllers.connected_now() {
         let visits = visits.to_vec();
         let mut client = client(channel);
         let call = client.check_visits(v1::Visits { visits });
-        if let Ok(Ok(ended)) = tokio::time::timeout(CHECK_EVERY, call).await {
-            return Some(ended.into_inner().visits);
+        match tokio::time::timeout(CHECK_EVERY, call).await {
+            Ok(Ok(ended)) => return Ok(ended.into_inner().visits),
+            Ok(Err(status)) => last_cause = Some(status.message().escape_debug().to_string()),
+            Err(_late) => last_cause = Some("no answer in time".to_owned()),
         }
     }
-    None
+    match last_cause {
+        Some(cause) => Err(io::Error::other(format!(
+            "no controller has checked the visits: {cause}"
+        ))),
+        None => Ok(Vec::new()),
+    }
 }
 
 impl Visits {
@@ -134,29 +143,32 @@ impl Visits {
         let expired = Vec::from_iter(self.known.iter().filter(is_over).cloned());
         let active = Vec::from_iter(self.known.difference(&self.ended).cloned());
         let mut revoked = Vec::new();
+        // A failed call must not keep the other visits from ending, so its error comes last.
+        let mut checked = Ok(());
         for visits in active.chunks(CHECKS_PER_CALL) {
-            revoked.extend(
-                ask_controllers(controllers, visits)
-                    .await
-                    .unwrap_or_default(),
-            );
+            match ask_controllers(controllers, visits).await {
+                Ok(ended) => revoked.extend(ended),
+                Err(error) => checked = Err(error),
+            }
         }
         revoked.retain(|visit| self.known.contains(visit));
         if !has_new && expired.is_empty() && revoked.is_empty() {
-            return Ok(());
+            return checked;
         }
         // A full disk must not hold back a revocation, so the files come last.
         self.end(admin, process, sites, &[revoked, expired.clone()].concat())
             .await?;
-        let removals = expired
-            .iter()
-            .map(|visit| format!("del map {ENDED} {visit}"));
-        admin.run_silent(&Vec::from_iter(removals)).await?;
+        // A removal is never repeated, because HAProxy refuses one that it has done already. An
+        // entry that stays in its map does no harm.
         for visit in &expired {
             self.known.remove(visit);
             self.ended.remove(visit);
         }
-        self.store()
+        let removals = expired
+            .iter()
+            .map(|visit| format!("del map {ENDED} {visit}"));
+        let removed = admin.run_silent(&Vec::from_iter(removals)).await;
+        self.store().and(removed).and(checked)
     }
 
     /// Refuses these visits, and cuts their open requests. HAProxy does not show which visit a

@@ -1,6 +1,7 @@
 //! Logins, affinity, spare targets and the servers' protocols.
 
 use nube_proto::v1::ServerProtocol;
+use tonic::transport::Channel;
 
 use super::*;
 use crate::network::spec::outside::NameOptions;
@@ -77,6 +78,8 @@ async fn only_a_visitor_with_a_ticket_gets_in_until_the_visit_ends() {
         );
         let echo = fetch(&["--cookie", &format!("a=1; {cookie}; b=2"), &url])?;
         assert!(echo.contains("cookie: a=1; b=2"), "{echo}");
+        let last = fetch(&["--cookie", &format!("a=1; {cookie}"), &url])?;
+        assert!(last.lines().any(|line| line == "cookie: a=1"), "{last}");
         let behind_quote = fetch(&["--cookie", &format!("size=27\"; {cookie}"), &url])?;
         assert!(behind_quote.contains("cookie: size=27\""), "{behind_quote}");
         let alone = fetch(&["--cookie", &cookie, &url])?;
@@ -124,6 +127,37 @@ async fn only_a_visitor_with_a_ticket_gets_in_until_the_visit_ends() {
         let timed_out = 28;
         assert_ne!(client.wait()?.code(), Some(timed_out));
         assert_eq!(status(&["--cookie", &cookie, &url])?, "401");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "tests/run"]
+async fn a_check_of_visits_fails_only_while_its_cause_lasts() {
+    with_proxy(async |bench| {
+        let now = crate::sleep::now_ms() / 1000;
+        let [expired, current] = [now - 1, now + 3_600].map(|end| format!("abc-key-1-0-{end} 1\n"));
+        // The running proxy lacks the expired visit, as after a removal whose answer was lost.
+        std::fs::write(bench.directory.join("ended.map"), &expired)?;
+        std::fs::write(bench.directory.join("visits"), [expired, current].concat())?;
+        let mut visits = Visits::load(&bench.directory, "https://console.test")?;
+        let admin = Admin::new(&bench.directory);
+        let sites = sites("0.0.0.0/0");
+        let controllers = Controllers::new();
+        let process = &bench.process;
+
+        let removal = visits.check(&admin, process, &sites, &controllers).await;
+        let error = removal.expect_err("the entry is gone");
+        assert!(error.to_string().contains("del map"), "{error}");
+        visits.check(&admin, process, &sites, &controllers).await?;
+
+        // The test's server stands in for a controller that fails every call.
+        let server = Channel::from_shared(format!("http://{SERVER}")).expect("a URL");
+        controllers.insert(0, server.connect_lazy());
+        let call = visits.check(&admin, process, &sites, &controllers).await;
+        let error = call.expect_err("it is no controller");
+        assert!(error.to_string().contains("no controller"), "{error}");
         Ok(())
     })
     .await;
