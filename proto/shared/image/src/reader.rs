@@ -25,6 +25,8 @@ use self::disk::Link;
 const UPPER_LAYER: &str = "/upper";
 /// A listing shows this much of a link's target.
 const LINK_CHARS_MAX: usize = 120;
+/// A path is given up after this many names, including those in its links, which may form a loop.
+const LOOKUPS_MAX: usize = 1000;
 
 type Result<T> = std::result::Result<T, ReaderEnd>;
 
@@ -74,14 +76,9 @@ fn answer(link: &Link, request: &ReaderRequest) -> Result<()> {
         link,
         is_container_root: request.is_container_root,
     };
-    let root = if request.is_container_root {
-        UPPER_LAYER
-    } else {
-        ""
-    };
-    let path = PathBuf::try_from(format!("{root}/{}", request.path).as_str());
+    let path = PathBuf::try_from(request.path.as_str());
     let path = path.map_err(|_| failure(Outcome::NotFound, ""))?;
-    let path = tree.system.canonicalize(&path).map_err(ext4_failure)?;
+    let path = tree.resolve(&path)?;
     let metadata = tree.system.metadata(&path).map_err(ext4_failure)?;
     if tree.is_deleted(&metadata) {
         return Err(failure(Outcome::NotFound, ""));
@@ -136,6 +133,16 @@ fn cut_to_limits(entries: &mut Vec<Entry>) -> Option<String> {
     ))
 }
 
+/// Returns the names in a path, the last one first.
+fn names_backwards(path: &PathBuf) -> Vec<Vec<u8>> {
+    let bytes: &[u8] = path.as_ref();
+    let names = bytes.rsplit(|byte| *byte == b'/');
+    names
+        .filter(|name| !matches!(*name, b"" | b"."))
+        .map(<[u8]>::to_vec)
+        .collect()
+}
+
 struct Tree<'a> {
     system: Ext4,
     link: &'a Link,
@@ -143,6 +150,39 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
+    /// Returns where a guest's path is on the disk. Links and `..` are followed as in the guest, so
+    /// they never lead out of a container's upper layer.
+    fn resolve(&self, path: &PathBuf) -> Result<PathBuf> {
+        let root = match self.is_container_root {
+            true => PathBuf::new(UPPER_LAYER),
+            false => PathBuf::new("/"),
+        };
+        let mut pending = names_backwards(path);
+        // Each of these is in the one before it, and none is a link.
+        let mut entered: Vec<PathBuf> = Vec::new();
+        for _ in 0..LOOKUPS_MAX {
+            let Some(name) = pending.pop() else {
+                return Ok(entered.pop().unwrap_or(root));
+            };
+            if name == b".." {
+                entered.pop();
+                continue;
+            }
+            let next = entered.last().unwrap_or(&root).join(name);
+            let metadata = self.system.symlink_metadata(&next).map_err(ext4_failure)?;
+            if !metadata.is_symlink() {
+                entered.push(next);
+                continue;
+            }
+            let target = self.system.read_link(&next).map_err(ext4_failure)?;
+            if target.is_absolute() {
+                entered.clear();
+            }
+            pending.extend(names_backwards(&target));
+        }
+        Err(unreadable("the path has too many folders or links"))
+    }
+
     /// An overlay marks a deleted file of the image with a character device.
     fn is_deleted(&self, metadata: &Metadata) -> bool {
         self.is_container_root && metadata.file_type().is_char_dev()

@@ -198,12 +198,37 @@ fn a_folder_that_is_too_large_is_refused_before_any_data() {
 
 #[test]
 fn a_containers_paths_start_in_its_upper_layer() {
-    let disk = file_system(|root| write(&root.join("upper/srv/notes"), "text"));
-    let request = ReaderRequest {
-        is_container_root: true,
-        ..contents("/srv/notes")
+    let disk = file_system(|root| {
+        write(&root.join("upper/srv/notes"), "text");
+        write(&root.join("srv/notes"), "outside");
+        fs::create_dir(root.join("upper/ann")).expect("a folder");
+        for (name, target) in [
+            ("absolute", "/srv"),
+            ("relative", "../../srv"),
+            ("loop", "/ann/loop"),
+        ] {
+            std::os::unix::fs::symlink(target, root.join("upper/ann").join(name)).expect("a link");
+        }
+    });
+    let read = |path: &str| {
+        let request = ReaderRequest {
+            is_container_root: true,
+            ..contents(path)
+        };
+        ask(&disk, request)
     };
-    assert_eq!(ask(&disk, request).contents["notes"], b"text");
+    for path in [
+        "/srv/notes",
+        "/../srv/./notes",
+        "/ann/absolute",
+        "/ann/absolute/../srv",
+        "/ann/relative/notes",
+    ] {
+        assert_eq!(read(path).contents["notes"], b"text", "{path}");
+    }
+    assert_eq!(read("/").contents["srv/notes"], b"text");
+    let endless = read("/ann/loop").end;
+    assert!(endless.cause.contains("too many"), "{endless:?}");
 }
 
 #[test]
