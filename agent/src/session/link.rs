@@ -35,6 +35,9 @@ const RECONNECTS: Backoff = Backoff::Doubling {
 const QUEUE_MAX: usize = 64;
 /// For a controller that accepts the connection but does not open the session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The words with which either side rejects a certificate of another CA. A replaced CA keeps its
+/// subject, so it may also show as a bad signature. HTTP/2 passes on only the text of a TLS error.
+const OTHER_CA: [&str; 4] = ["UnknownIssuer", "BadSignature", "UnknownCA", "DecryptError"];
 
 pub struct Shared<D> {
     pub tls: Tls,
@@ -59,6 +62,8 @@ enum Ended {
     Expired(String),
     #[error("the controller did not open the session in time")]
     Timeout,
+    #[error("the connection has failed: {0}")]
+    Transport(String),
     #[error("refused: {}", .0.message())]
     Status(Box<tonic::Status>),
     #[error("the controller closed the session")]
@@ -69,7 +74,25 @@ enum Ended {
 
 impl From<tonic::Status> for Ended {
     fn from(status: tonic::Status) -> Self {
+        // Only a status that the transport in this process has made has a source.
+        if let Some(source) = std::error::Error::source(&status) {
+            return Self::Transport(chain(source));
+        }
         Self::Status(Box::new(status))
+    }
+}
+
+impl Ended {
+    /// Returns the cause for the log, with the next step if the host is cut off.
+    fn explain(&self) -> String {
+        let cause = chain(self);
+        if !OTHER_CA.iter().any(|word| cause.contains(word)) {
+            return cause;
+        }
+        format!(
+            "{cause}; this host and the controller have different CAs. If the cluster's CA was \
+             replaced, run `cloudctl node add` with this host's name, and its line with --again here"
+        )
     }
 }
 
@@ -99,7 +122,7 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: St
         } else {
             failures.saturating_add(1)
         };
-        let cause = chain(&ended);
+        let cause = ended.explain();
         // Log a repeated cause only once.
         if was_open || cause != last_cause {
             tracing::warn!(%controller, %cause, "no session; trying again");
@@ -243,6 +266,23 @@ async fn notify_hub<D>(shared: &Shared<D>, link: LinkId, event: LinkEvent) -> Re
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn only_a_certificate_of_another_ca_brings_the_advice_to_join_again() {
+        use rustls::{AlertDescription, CertificateError, Error};
+        for (error, is_cut_off) in [
+            (Error::from(CertificateError::UnknownIssuer), true),
+            (Error::from(CertificateError::BadSignature), true),
+            (Error::AlertReceived(AlertDescription::UnknownCA), true),
+            (Error::AlertReceived(AlertDescription::DecryptError), true),
+            (Error::from(CertificateError::Expired), false),
+        ] {
+            let cause = error.to_string();
+            let logged = Ended::from(tonic::Status::from_error(Box::new(error))).explain();
+            assert!(logged.contains(&cause), "{logged}");
+            assert_eq!(logged.contains("--again"), is_cut_off, "{logged}");
+        }
+    }
 
     #[test]
     fn pauses_grow_and_stay_bounded() {
