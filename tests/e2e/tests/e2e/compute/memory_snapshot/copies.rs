@@ -38,9 +38,10 @@ fn copies_differ(cloud: &Cloud, count: u32) -> Result<()> {
     let mut before = vec![facts(cloud, "source", IDENTITY)?];
     for name in &copies {
         before.push(facts(cloud, name, IDENTITY)?);
+        // The brackets keep the pattern from matching its own shell.
         cloud.ssh(
             name,
-            &["grep -qs 1234567 /proc/[0-9]*/cmdline && getent hosts source"],
+            &["grep -qs '[1]234567' /proc/[0-9]*/cmdline && getent hosts source"],
         )?;
     }
     nothing_is_shared(&before)?;
