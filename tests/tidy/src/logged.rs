@@ -2,7 +2,8 @@
 //!
 //! An older controller ignores a field that it does not know, and its state then differs from the
 //! others'. So every field and variant that such a command can contain is either in the list of
-//! released ones, or is named in `version.rs`. Types are matched by their names alone.
+//! released ones, or is in the list of new ones and named in `version.rs`. Types are matched by their
+//! names alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,10 @@ use crate::finding::Finding;
 use crate::rust_text::production_lines;
 use crate::tree::TextFile;
 
+/// The cluster version of the last release.
+const RELEASED_VERSION: u32 = 3;
 const RELEASED: &str = "tests/tidy/logged-fields.txt";
+const NEW: &str = "tests/tidy/new-logged-fields.txt";
 const COMMANDS: &str = "controller/state/src/command.rs";
 const VERSIONS: &str = "controller/state/src/cluster/version.rs";
 const FOLDERS: [&str; 3] = [
@@ -65,25 +69,26 @@ fn members_by_type(files: &[TextFile]) -> BTreeMap<&str, Vec<Member<'_>>> {
     types
 }
 
-/// Returns the words in the declarations of the commands that are older than the newest version.
+/// Returns the words in the declarations of the commands that have been released.
 fn released_commands(list: &str) -> Vec<&str> {
     let declarations = list.lines().filter_map(|line| {
         let declaration = line.split("=>").next()?;
         let mut words = words(declaration);
         words.next()?.parse::<u32>().ok()?;
-        let since = match words.next()? {
+        let since: u32 = match words.next()? {
             "since" => words.next()?.parse().ok()?,
             _ => 0,
         };
-        Some((since, declaration))
+        (since <= RELEASED_VERSION).then_some(declaration)
     });
-    let declarations: Vec<(u32, &str)> = declarations.collect();
-    let newest = declarations.iter().map(|(since, _)| *since).max();
-    let released = declarations
-        .iter()
-        .filter(|(since, _)| Some(*since) < newest);
-    released
-        .flat_map(|(_, declaration)| words(declaration))
+    declarations.flat_map(words).collect()
+}
+
+/// Parses lines of the form `Type: member member` into pairs of a type and a member.
+fn listed_members(list: &str) -> BTreeSet<(&str, &str)> {
+    list.lines()
+        .filter_map(|line| line.split_once(": "))
+        .flat_map(|(owner, members)| members.split(' ').map(move |member| (owner, member)))
         .collect()
 }
 
@@ -94,11 +99,8 @@ pub fn check(files: &[TextFile]) -> Vec<Finding> {
             .find(|file| file.path == path)
             .map_or("", |file| &file.text)
     };
-    let released: BTreeSet<(&str, &str)> = text_of(RELEASED)
-        .lines()
-        .filter_map(|line| line.split_once(": "))
-        .flat_map(|(owner, members)| members.split(' ').map(move |member| (owner, member)))
-        .collect();
+    let released = listed_members(text_of(RELEASED));
+    let new = listed_members(text_of(NEW));
     let code = text_of(VERSIONS)
         .lines()
         .filter(|text| !text.trim().starts_with("//"));
@@ -111,14 +113,15 @@ pub fn check(files: &[TextFile]) -> Vec<Finding> {
         for member in types.remove(owner).unwrap_or_default() {
             if released.contains(&(owner, member.name)) {
                 pending.extend(member.words.into_iter().skip(1));
-            } else if !versioned.contains(member.name) {
+            } else if !new.contains(&(owner, member.name)) || !versioned.contains(member.name) {
                 findings.push(Finding::new(
                     member.path,
                     member.line,
                     "cluster version",
                     format!("`{owner}.{}` can be in a command of a release", member.name),
-                    "give it its version in `version::needed`; once it is released, or if no \
-                     command contains it, add it to tests/tidy/logged-fields.txt",
+                    "give it its version in `version::needed`, and add it to \
+                     tests/tidy/new-logged-fields.txt; once it is released, or if no released \
+                     command contains it, list it in tests/tidy/logged-fields.txt instead",
                 ));
             }
         }

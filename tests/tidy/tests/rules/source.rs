@@ -92,10 +92,10 @@ fn new_fields_of_commands_have_a_cluster_version() -> Result<()> {
         |file: &&mut tree::TextFile| file.path.ends_with("state/src/compute/instance/media.rs");
     let media = files.iter_mut().find(is_media).expect("the module");
     let head = "pub struct ChangeMedia {";
-    media.text = media
-        .text
-        .replace(head, &format!("{head}\n#[n(99)]\npub forgotten: bool,"));
-    assert_eq!(nube_tidy::logged::check(&files).len(), 1);
+    // `version.rs` names `options`, but as a field of other types.
+    let fields = "#[n(98)]\npub forgotten: bool,\n#[n(99)]\npub options: bool,";
+    media.text = media.text.replace(head, &format!("{head}\n{fields}"));
+    assert_eq!(nube_tidy::logged::check(&files).len(), 2);
     Ok(())
 }
 
