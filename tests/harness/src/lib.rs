@@ -24,7 +24,7 @@ pub use cloudctl::{Cloudctl, PATIENCE};
 pub use host::{Leftovers, Process, guest_of, machines, shim_of, tpm_of};
 pub use internet::Internet;
 pub use isolated::{hide_own_cluster, isolated, on_node, shell};
-pub use run::{Finished, eventually, run, within};
+pub use run::{Finished, eventually, run, run_then_set, within};
 pub use scratch::Scratch;
 pub use test_dir::{RECORDED_HOME, TestDir, WITHOUT_CLUSTERS, remove_abandoned};
 pub use workload::Workload;

@@ -1,6 +1,7 @@
 //! Runs programs and polls for conditions.
 
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -41,6 +42,19 @@ impl Finished {
         );
         Ok(self.err)
     }
+}
+
+/// Runs `work`, and then sets `is_over`, also after a panic. Otherwise a failed assertion would
+/// leave a scope waiting for ever for the threads that watch the flag.
+pub fn run_then_set<T>(is_over: &AtomicBool, work: impl FnOnce() -> T) -> T {
+    struct SetOnDrop<'a>(&'a AtomicBool);
+    impl Drop for SetOnDrop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let _set_on_drop = SetOnDrop(is_over);
+    work()
 }
 
 /// Runs a program to completion with empty standard input.
@@ -92,5 +106,18 @@ pub fn within<T>(
             Err(error) if is_late => return Err(error.context(format!("{what}: not in {bound:?}"))),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_flag_is_set_after_a_panic() {
+        let is_over = AtomicBool::new(false);
+        let fail = || assert!(is_over.load(Ordering::Relaxed), "a failed assertion");
+        assert!(std::panic::catch_unwind(|| run_then_set(&is_over, fail)).is_err());
+        assert!(is_over.load(Ordering::Relaxed));
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{Process, eventually, guest_of, run, shim_of};
+use nube_harness::{Process, eventually, guest_of, run, run_then_set, shim_of};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::fixture::{self, THREE};
 use nube_release_tests::listings::{self, Listings};
@@ -287,9 +287,7 @@ fn under_load(
     };
     std::thread::scope(|scope| {
         let threads = [0, 1].map(|number| scope.spawn(move || load(number)));
-        // `work` must not panic: the clients would never stop.
-        let result = work();
-        is_done.store(true, Ordering::Relaxed);
+        let result = run_then_set(is_done, work);
         for thread in threads {
             let rounds = thread.join().expect("no client panics")?;
             println!("a client made {rounds} rounds of calls");

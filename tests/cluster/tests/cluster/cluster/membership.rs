@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Finished, Process, Size, eventually, run};
+use nube_harness::{Cloud, Finished, Process, Size, eventually, run, run_then_set};
 use serde_json::Value;
 
 const SIZE: Size = Size {
@@ -197,8 +197,7 @@ fn under_load(
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| scope.spawn(move || load(cluster, number, over, done)))
             .collect();
-        let worked = work();
-        over.store(true, Ordering::Relaxed);
+        let worked = run_then_set(over, work);
         let mut failures = Vec::new();
         for client in clients {
             failures.extend(client.join().expect("a client does not panic"));

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{Cloud, Cloudctl, Size, bin, clean_command, run, shell};
+use nube_harness::{Cloud, Cloudctl, Size, bin, clean_command, run, run_then_set, shell};
 use nube_proto::v1::AccessRole;
 use tokio::runtime::Runtime;
 
@@ -120,8 +120,7 @@ fn under_load(cloud: &Cloud, tenant: &Machine, work: impl FnOnce() -> Result<()>
             repeat(&|number| tenant.ctl(&["label", "instance", "web", &format!("call={number}")]))
         });
         let user = scope.spawn(|| repeat(&|_| cloud.ssh("web", &["true"])));
-        let outcome = work();
-        is_over.store(true, Ordering::Relaxed);
+        let outcome = run_then_set(&is_over, work);
         for client in [writer, user] {
             let calls = client
                 .join()

@@ -120,9 +120,8 @@ fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
             stop.store(true, Ordering::Relaxed);
             anyhow::Ok(())
         };
-        let (cuts, effects) = tokio::join!(cuts, write(&api, &stop));
-        cuts?;
-        anyhow::Ok((seen, effects?))
+        let ((), effects) = tokio::try_join!(cuts, write(&api, &stop))?;
+        anyhow::Ok((seen, effects))
     })?;
     // Receive the remaining changes.
     runtime.block_on(async {
