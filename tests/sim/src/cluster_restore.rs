@@ -33,7 +33,7 @@ impl World {
     /// Runs until the leader has applied all that it has proposed, and returns whether that happened.
     /// From a backup at such a time, the second run commits nothing that the first may lack.
     pub(crate) fn run_until_backup(&mut self) -> bool {
-        self.run_for(self.scenario.trouble_ms / 2 - DISK_BACKUPS_MS);
+        self.run_for((self.scenario.trouble_ms / 2).saturating_sub(DISK_BACKUPS_MS));
         self.back_up_servers_with_volumes();
         self.run_for(DISK_BACKUPS_MS);
         for _ in 0..1_000 {
@@ -170,5 +170,25 @@ impl World {
         self.host_back(agent);
         self.after(1, Event::Fencer { agent });
         self.after(JOIN_AFTER_MS, Event::AgentStart { agent });
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::cut::Cut;
+    use crate::scenario::Scenario;
+
+    #[test]
+    #[ignore = "tests/run"]
+    fn a_run_that_is_shorter_than_its_disk_backups_waits_for_them() {
+        let short = Cut {
+            hosts: Some(2),
+            trouble_ms: Some(1_000),
+            ..Cut::default()
+        };
+        let mut world = World::new(Scenario::draw(1, &short), false);
+        world.run_until_backup();
+        assert!(world.now_ms >= DISK_BACKUPS_MS, "{}", world.now_ms);
     }
 }
