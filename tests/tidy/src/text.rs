@@ -15,8 +15,6 @@ const NOTED_ENDINGS: &[&str] = &[".rs", ".proto", ".toml", ".sh", ".yml", ".yaml
 /// Programs that take a command line as text: one name with a quote in it, and
 /// it is another command line.
 const SHELLS: &[&str] = &["sh", "bash", "dash", "/bin/sh", "/bin/bash", "/usr/bin/sh"];
-/// The same inside one literal.
-const SHELL_CALLS: &[&str] = &["sh -c", "bash -c", "bash -lc"];
 /// Files that start a shell and mean it, and why.
 const SHELLS_MEANT: &[(&str, &str)] = &[
     (
@@ -91,6 +89,25 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "tests/harness/src/isolated.rs",
         "tests prepare their own namespaces with scripts of their own",
     ),
+    ("agent/src/proxy/test.rs", "as above"),
+    ("tests/bench/src/labs.rs", "as above"),
+    ("tests/e2e/src/lab.rs", "as above"),
+    ("tests/releases/tests/releases/busy/networks.rs", "as above"),
+    (
+        "tests/harness/src/ceph.rs",
+        "the test's Ceph cluster is set up by the harness's own scripts",
+    ),
+    (
+        "tests/harness/src/storage.rs",
+        "a guest's own shell, with a test's text",
+    ),
+    ("tests/e2e/src/keys.rs", "as above"),
+    ("tests/e2e/tests/e2e/billing/accounting.rs", "as above"),
+    ("tests/e2e/tests/e2e/randomized/check.rs", "as above"),
+    ("tests/e2e/tests/e2e/randomized/guests.rs", "as above"),
+    ("tests/e2e/tests/e2e/storage/backups.rs", "as above"),
+    ("tests/e2e/tests/e2e/together.rs", "as above"),
+    ("tests/stock/src/checks/device.rs", "as above"),
 ];
 /// Paths that exist only where somebody builds.
 const MACHINE_PATHS: &[&str] = &["/home/", "/root/"];
@@ -160,6 +177,24 @@ fn is_word_in(text: &str, word: &str) -> bool {
         .any(|part| part == word)
 }
 
+/// Returns whether a word is `-c`, alone or among other short options, as in `-ec`.
+fn has_command_option(word: &str) -> bool {
+    word.strip_prefix('-').is_some_and(|letters| {
+        letters.contains('c') && letters.chars().all(|letter| letter.is_ascii_lowercase())
+    })
+}
+
+/// Returns whether one literal has both a shell's name and its `-c`.
+fn has_shell_call(literal: &str) -> bool {
+    let without_ssh = literal.replace("ssh ", "");
+    without_ssh.split("sh ").skip(1).any(|arguments| {
+        arguments
+            .split(|letter: char| !letter.is_alphanumeric() && letter != '-')
+            .take_while(|word| word.starts_with('-'))
+            .any(has_command_option)
+    })
+}
+
 /// A shell's name is a finding when it is started (`Command::new`) or when its
 /// `-c` follows; looking for a program called `sh` is not.
 fn shells(path: &str, parts: &RustText) -> Vec<Finding> {
@@ -173,14 +208,13 @@ fn shells(path: &str, parts: &RustText) -> Vec<Finding> {
     };
     let has_text = |from: usize| {
         parts.literals.iter().any(|(line, literal)| {
-            (from..from + SHELL_CALL_LINES).contains(line)
-                && ["-c", "-lc"].contains(&literal.as_str())
+            (from..from + SHELL_CALL_LINES).contains(line) && has_command_option(literal)
         })
     };
     let mut findings = Vec::new();
     for (line, literal) in &parts.literals {
         let named = SHELLS.contains(&literal.as_str()) && (is_started(*line) || has_text(*line));
-        if named || SHELL_CALLS.iter().any(|call| literal.contains(call)) {
+        if named || has_shell_call(literal) {
             let what = format!("a shell: `{literal}`");
             let advice = "start the program itself with an argument vector; no text becomes code";
             findings.push(Finding::new(path, *line, "shell", what, advice));
@@ -255,6 +289,20 @@ mod test {
         assert_eq!(
             rules("a.rs", "let argv = [\n    \"/bin/sh\",\n    \"-c\",\n];\n"),
             ["shell"]
+        );
+        for call in [
+            r#"run(["sh", "-ec", script])"#,
+            r#"run("sh -ec 'x'")"#,
+            r#"run("bash -e -xc 'x'")"#,
+        ] {
+            assert_eq!(rules("a.rs", call), ["shell"], "{call}");
+        }
+        assert!(
+            rules(
+                "a.rs",
+                r#"run("sh -e script -c; publish --check; ssh -v -c aes")"#
+            )
+            .is_empty()
         );
         assert!(rules("a.rs", "// never `sh -c`\nlet sh = \"ssh\";\n").is_empty());
         assert!(rules("a.rs", "assert!(find(\"sh\").is_some());\n").is_empty());
