@@ -106,6 +106,13 @@ pub fn ctl(cloud: &Cloud, line: &str) -> anyhow::Result<String> {
     cloud.ctl(&Vec::from_iter(line.split(' ')))
 }
 
+/// Returns the standard error of such a line, which must succeed.
+pub fn warnings(cloud: &Cloud, line: &str) -> anyhow::Result<String> {
+    let finished = cloud.try_ctl(&Vec::from_iter(line.split_whitespace()))?;
+    let warnings = finished.err.clone();
+    finished.ok().map(|_| warnings)
+}
+
 /// Checks that such a line fails with `reason` in its message.
 pub fn refuses(cloud: &Cloud, line: &str, reason: &str) -> anyhow::Result<()> {
     foreign::refused(&cloud.try_ctl(&Vec::from_iter(line.split(' ')))?, reason)

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use nube_e2e::containers;
 use nube_e2e::layout::{Entry, Layout};
+use nube_e2e::{containers, warnings};
 use nube_harness::storage::{host_of, other_host, text};
 use nube_harness::{Cloud, Cloudctl, Finished, Size, image, shim_of};
 use serde_json::Value;
@@ -20,13 +20,6 @@ fn run(cloud: &Cloud, line: &str) -> Result<Finished> {
 
 fn json(cloud: &Cloud, line: &str) -> Result<Value> {
     cloud.json(&words(line))
-}
-
-/// Returns the standard error of a command that must succeed.
-fn warnings(cloud: &Cloud, line: &str) -> Result<String> {
-    let done = run(cloud, line)?;
-    let said = done.err.clone();
-    done.ok().map(|_| said)
 }
 
 fn members(cloud: &Cloud) -> Result<Vec<String>> {

@@ -67,19 +67,18 @@ pub fn tpm_works_with_the_manuals_rules(host: &Host) -> Result<()> {
     ))?;
     let launch =
         |name| format!("cloudctl launch micro --name {name} --cold --tpm on --wait-timeout 300");
-    let read_tpm = |name| {
-        format!(
-            "{} && cloudctl ssh {name} -- cat /sys/class/tpm/tpm0/pcr-sha256/0",
-            launch(name)
-        )
-    };
-    println!("{}", host.try_run(&read_tpm("refused"))?.failure()?);
+    let refusal = host.try_run(&launch("refused"))?.failure()?;
+    ensure!(
+        refusal.contains("tpm-emulator"),
+        "the launch has not failed because of swtpm:\n{refusal}"
+    );
     host.run("cloudctl delete refused --yes --wait")?;
     host.run(&guide::commands_of(
         "docs/reference/platforms.md",
         "Ubuntu",
     )?)?;
-    host.run(&read_tpm("allowed"))?;
+    host.run(&launch("allowed"))?;
+    host.run("cloudctl ssh allowed -- cat /sys/class/tpm/tpm0/pcr-sha256/0")?;
     host.run("grep swtpm /proc/$(pgrep -n -x swtpm)/attr/current")
         .map(drop)
 }

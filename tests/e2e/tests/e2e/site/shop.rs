@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use nube_e2e::web::Login;
-use nube_e2e::{containers, ctl, refuses};
+use nube_e2e::{containers, ctl, refuses, warnings};
 use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl, run};
 use serde_json::{Value, json};
@@ -148,11 +148,10 @@ fn a_late_retry_spares_the_next_customer(shop: &Shop<'_>, close: Value) -> Resul
 #[ignore = "suite network"]
 fn a_login_that_would_not_protect_is_warned_of() -> Result<()> {
     let cloud = &containers(1)?;
-    let warnings = |line: &str| anyhow::Ok(cloud.try_ctl(&Vec::from_iter(line.split(' ')))?.err);
     ctl(cloud, "launch micro-container --name lab --wait running")?;
     ctl(cloud, "publish lab 8888")?;
     ensure!(cloud.json(&["publish", "lab", "--login"])?["port"] == 8888);
-    let bypass = warnings("publish lab 8888 --name share")?;
+    let bypass = warnings(cloud, "publish lab 8888 --name share")?;
     ensure!(
         bypass.contains("requires a login for the same port") && !bypass.contains("add-rule"),
         "{bypass}"
@@ -160,13 +159,14 @@ fn a_login_that_would_not_protect_is_warned_of() -> Result<()> {
 
     ctl(cloud, "principal create bob")?;
     let waits = "go on until it does";
-    ensure!(!warnings("principal role bob member --project default")?.contains(waits));
+    let grant = warnings(cloud, "principal role bob member --project default")?;
+    ensure!(!grant.contains(waits), "{grant}");
     cloud.process("node-1")?.kill()?;
     cloud.until("the name has a problem", || {
         ensure!(ctl(cloud, "publish -o json")?.contains("does not answer"));
         Ok(())
     })?;
-    let revocation = warnings("principal role bob viewer --project default")?;
+    let revocation = warnings(cloud, "principal role bob viewer --project default")?;
     ensure!(revocation.contains(waits), "{revocation}");
     Ok(())
 }
