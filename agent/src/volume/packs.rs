@@ -151,7 +151,7 @@ async fn write_pack(
         .ok_or_else(|| damaged("its index is malformed"))?;
     let mut reader = open(sources, file).await?;
     let mut writes = JoinSet::<io::Result<Unpacker>>::new();
-    for chunk in pack.chunks.iter().cloned() {
+    for chunk in &pack.chunks {
         let finished = match writes.len() {
             WRITES_AT_ONCE => writes.join_next().await,
             _ => None,
@@ -161,12 +161,13 @@ async fn write_pack(
             None => Unpacker::new()?,
         };
         reader
-            .read_exact(unpacker.input_for(&chunk))
+            .read_exact(unpacker.input_for(chunk))
             .await
             .map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof => damaged("a file was cut short"),
                 _ => error,
             })?;
+        let chunk = chunk.clone();
         let disk = Arc::clone(disk);
         writes.spawn_blocking(move || unpacker.write(&chunk, &disk).map(|()| unpacker));
     }

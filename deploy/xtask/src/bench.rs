@@ -88,6 +88,8 @@ enum Name {
     Collection,
     /// Labs compared with plain containers, and a segment with a Linux bridge
     Labs,
+    /// Running labs and copies from snapshots with memory, compared with boot snapshots and a boot
+    RunningCopies,
     /// Requests through a published name, and publishing among 5,000 names
     Names,
     /// The disk flushes of an idle cluster, and a tenant's calls beside another's costliest ones
@@ -108,7 +110,7 @@ enum Name {
     Build,
 }
 
-const ALL: [Name; 31] = [
+const ALL: [Name; 32] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -131,6 +133,7 @@ const ALL: [Name; 31] = [
     Name::Class,
     Name::Collection,
     Name::Labs,
+    Name::RunningCopies,
     Name::Names,
     Name::Neighbors,
     Name::Sleep,
@@ -167,6 +170,7 @@ impl Name {
             Self::Class => "class",
             Self::Collection => "collection",
             Self::Labs => "labs",
+            Self::RunningCopies => "running-copies",
             Self::Names => "names",
             Self::Neighbors => "neighbors",
             Self::Sleep => "sleep",
@@ -268,10 +272,16 @@ fn build_images(root: &Path, names: &[Name]) -> Result<()> {
         Name::Names,
         Name::Sleep,
         Name::Room,
+        Name::RunningCopies,
         Name::Console,
         Name::Ec2,
     ];
-    let systems = [Name::Images, Name::Debian, Name::Clones];
+    let systems = [
+        Name::Images,
+        Name::Debian,
+        Name::Clones,
+        Name::RunningCopies,
+    ];
     let contains = [
         Name::Containers,
         Name::Migration,

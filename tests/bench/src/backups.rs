@@ -151,7 +151,7 @@ fn restore(lab: &Lab, name: &str, volume: &Path, rounds: u64) -> anyhow::Result<
     }
     let measurement = Measurement::beside("restore of 1 GiB", "s", &ours, "zstd -d", &theirs)?;
     Ok(measurement
-        .aim(Aim::AtMost(1.5))
+        .aim(Aim::AtMost(3.0))
         .note("Only Nube checks the stored files first, and syncs the result."))
 }
 

@@ -55,7 +55,7 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
     let held = held_mib(cloud, if quick { 4 } else { 6 })?;
     Ok(vec![
         Measurement::beside("wake of a VM: first byte", "ms", &ours, "plain QEMU", &bare)?
-            .aim(Aim::AtMost(1.1)),
+            .aim(Aim::AtMost(1.05)),
         Measurement::alone("wake of a container: first byte", "ms", &thawed)?
             .aim(Aim::AtMost(50.0)),
         Measurement::alone("host memory per sleeping VM", "MiB", &[held])?
