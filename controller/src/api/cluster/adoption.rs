@@ -13,7 +13,7 @@ use nube_state::storage::volume::{Backend, Content};
 use nube_state::{Command, Refusal, State};
 use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
 use nube_types::lineage::Relation;
-use nube_types::{Mib, NodeId, PlacementEpoch};
+use nube_types::{Mib, NodeId, PlacementEpoch, ProjectId, VolumeId};
 use tonic::{Request, Status};
 
 use crate::agents::copies::{self, HeldCopy, Inventories};
@@ -127,11 +127,24 @@ pub async fn adopt(
             Ok(Command::AdoptInstance(adopt.into()))
         }
         Origin::Volume(id) => {
-            let volume = held_volume(&inventory, disk)?;
+            volume_command(state, (node, id, &inventory), permit.project, &change)
+        }
+    };
+    mutate(context, &change, &permit, command).await.map(drop)
+}
+
+/// Returns the command that adopts a host's copy of a volume. An unknown one joins `project`.
+fn volume_command(
+    state: &State,
+    (node, id, inventory): (NodeId, VolumeId, &Inventory),
+    project: ProjectId,
+    change: &v1::AdoptDiskRequest,
+) -> Result<Command, Status> {
+            let volume = held_volume(inventory, Origin::Volume(id))?;
             let name = Some(change.name.as_str()).filter(|name| !name.is_empty());
             let new = CreateVolume {
                 id,
-                project: permit.project,
+                project,
                 name: field::name("name", name.unwrap_or(&format!("adopted-{}", id.hex())))?,
                 size: Some(Mib(volume.size_mib)),
                 backend: Backend::Local,
@@ -151,9 +164,6 @@ pub async fn adopt(
                 },
                 new: state.volumes.get(&id).is_none().then_some(new),
             })))
-        }
-    };
-    mutate(context, &change, &permit, command).await.map(drop)
 }
 
 /// Returns why the discard of a stray copy may lose data, or `None` if it cannot.

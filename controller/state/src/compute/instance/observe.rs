@@ -71,15 +71,7 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
                 found_dead.extend(observed.found_dead.then_some(instance.id));
             }
             overrun::observe(state, &mut instance, observed);
-            let has_booted = !was_up && instance.is_up();
-            let was_restored = instance.restored.is_some();
-            instance::store(state, instance);
-            if was_restored {
-                restore::end_if_complete(state, Origin::Instance(observed.instance));
-            }
-            if has_booted {
-                crate::compute::lab::together::wake_with(state, observed.instance);
-            }
+            store_observed(state, instance, was_up);
         }
     }
     instance::start_order::queue(state, &found_dead);
@@ -100,6 +92,20 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
         node.last_seen = time;
     });
     Ok(Outcome::Done)
+}
+
+/// Stores an instance after its report, which may end its restore or wake its lab.
+fn store_observed(state: &mut State, instance: Instance, was_up: bool) {
+    let id = instance.id;
+    let has_booted = !was_up && instance.is_up();
+    let was_restored = instance.restored.is_some();
+    instance::store(state, instance);
+    if was_restored {
+        restore::end_if_complete(state, Origin::Instance(id));
+    }
+    if has_booted {
+        crate::compute::lab::together::wake_with(state, id);
+    }
 }
 
 /// Raises the instance's epoch to the reported one after a restore. A host may have a placement
