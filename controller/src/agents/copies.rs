@@ -204,3 +204,48 @@ pub fn inspection(
         copies: tracks_copies.then_some(copies),
     })
 }
+
+#[cfg(test)]
+mod test {
+    use nube_types::{InstanceId, ProjectId, TimestampMs};
+
+    use super::*;
+    use crate::fixture::{ClusterFixture, name};
+
+    #[test]
+    fn an_unfinished_move_leaves_a_displaced_disk_only_after_its_switch() {
+        let (node, instance) = (NodeId(1), InstanceId(7));
+        let mut state = ClusterFixture::new().state;
+        state.displaced.put(Displaced {
+            node,
+            disk: Origin::Instance(instance),
+            project: ProjectId(1),
+            name: name("web"),
+            size: Mib(1024),
+            content: None,
+            image: None,
+            boot: None,
+            at: TimestampMs(0),
+            last_epoch: PlacementEpoch(2),
+        });
+        let found_epochs = |placement_epoch| {
+            let inventory = Inventory {
+                incoming: vec![HeldInstance {
+                    instance_id: instance.to_string(),
+                    placement_epoch,
+                    ..HeldInstance::default()
+                }],
+                ..Inventory::default()
+            };
+            let inventories = Inventories::from([(node, Some(inventory))]);
+            match inspection(&state, node, &inventories, || VolumeId(9)) {
+                Command::InspectNode(inspected) => {
+                    Vec::from_iter(inspected.found.iter().map(|(from, _)| from.epoch.0))
+                }
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(found_epochs(2), [2]);
+        assert!(found_epochs(3).is_empty());
+    }
+}

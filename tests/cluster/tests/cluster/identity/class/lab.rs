@@ -182,7 +182,8 @@ fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<()> 
     let await_host =
         || User::operator(cloud).await_output("node list -o json", "NODE_STATE_READY", 1);
     cloud.process("controller-1")?.kill()?;
-    cloud.start_to_crash("request-committed@1")?;
+    // The first request is that of `up`, which adds the address pool.
+    cloud.start_to_crash("request-committed@2")?;
     await_host()?;
     let armed = cloud.process("controller-1")?;
 
