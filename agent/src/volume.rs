@@ -315,12 +315,26 @@ impl Volumes {
         crate::host::name_unnamed(file, &self.file(id))
     }
 
-    /// Makes a file of [`Self::scratch`] the volume, in place of any earlier contents.
-    pub fn replace_with_scratch(&self, id: VolumeId, file: &File) -> io::Result<()> {
+    /// Makes a file of [`Self::scratch`] the volume, in place of any earlier contents, and records
+    /// the refill that this completes.
+    pub fn replace_with_scratch(
+        &self,
+        id: VolumeId,
+        file: &File,
+        refill: Option<u64>,
+    ) -> io::Result<()> {
         let path = self.path(id, "part");
         unless_absent(fs::remove_file(&path))?;
         crate::host::name_unnamed(file, &path)?;
-        self.keep(id)
+        // Freeing the old contents can take a second for each GiB. It begins when this is closed.
+        let replaced = match File::open(self.file(id)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened?),
+        };
+        self.keep(id)?;
+        refill.map_or(Ok(()), |refill| self.set_refilled(id, refill))?;
+        tokio::task::spawn_blocking(move || drop(replaced));
+        Ok(())
     }
 
     /// Returns whether a local volume's file has contents that a refill has to replace.

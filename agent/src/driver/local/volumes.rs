@@ -251,10 +251,7 @@ impl LocalDriver {
             drop(file);
             ceph.set_filled(spec).await
         } else {
-            volumes.replace_with_scratch(spec.id, &file).and_then(|()| {
-                spec.refill
-                    .map_or(Ok(()), |refill| volumes.set_refilled(spec.id, refill))
-            })
+            volumes.replace_with_scratch(spec.id, &file, spec.refill)
         };
         kept.map_err(fault(STEP))
     }
