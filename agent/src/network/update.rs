@@ -18,6 +18,7 @@ use super::rules::{self, Policy, groups, overlay};
 use super::spec::{self, NetworkPortSpec, NetworkSpec, PortChange};
 use super::tenant::tap_name;
 use crate::guest::PortSpec;
+use crate::host::namespace::Namespace;
 use crate::host::nft::{self, Element, Filled, Standing, Table};
 
 /// What the kernel has of a network.
@@ -44,6 +45,15 @@ pub struct Version<'a> {
 struct HostChanges {
     gone: Vec<Ipv4Addr>,
     new: Vec<Ipv4Addr>,
+}
+
+/// The commands that bring a network's rules and sets up to date.
+struct Transaction {
+    commands: Vec<Value>,
+    /// These remove outdated marks, and run last. After a deletion, the kernel blocks all changes of
+    /// the network's rules for an RCU grace period, which would hold up a new container's port.
+    cleanup: Vec<Value>,
+    replaces_rules: bool,
 }
 
 impl Installed {
@@ -122,14 +132,13 @@ impl Installed {
         HostChanges { gone, new }
     }
 
-    /// Returns the commands, and whether they replace the rules. Returns `None` if the rules need
-    /// sets for other groups than before.
+    /// Returns `None` if the rules need sets for other groups than before.
     fn transaction(
         &mut self,
         [before, after]: [Version<'_>; 2],
         ports: &[PortChange<'_>],
         HostChanges { gone, new }: &HostChanges,
-    ) -> Option<(Vec<Value>, bool)> {
+    ) -> Option<Transaction> {
         let named = groups::named(after.spec);
         let (removed, added) = elements(ports, |port| groups::members(&named, port));
         let settings = |spec: &NetworkSpec| NetworkSpec {
@@ -153,6 +162,9 @@ impl Installed {
             (true, true) => self.extend_rules(&policy),
             (false, _) => None,
         };
+        let extends_rules = additions
+            .as_ref()
+            .is_some_and(|commands| !commands.is_empty());
         let (mut commands, replaces_rules) = match additions {
             Some(additions) => (additions, false),
             None => {
@@ -171,7 +183,13 @@ impl Installed {
             added.extend(new.iter().copied().map(overlay::host_source));
             commands.extend(sources.edit(&removed, &added));
         }
-        Some((commands, replaces_rules))
+        let is_cleanup = |command: &Value| extends_rules && command["add"].is_null();
+        let (cleanup, commands) = commands.into_iter().partition(is_cleanup);
+        Some(Transaction {
+            commands,
+            cleanup,
+            replaces_rules,
+        })
     }
 
     /// Returns the commands that add new local ports, unless they need rules of their own. No flow
@@ -280,17 +298,20 @@ impl Networks {
         // Update the rules and their sets in one transaction.
         let ports: Vec<_> = spec::changed_ports(&before.spec.ports, &after.spec.ports).collect();
         let hosts = installed.count_hosts(&ports);
-        let Some((commands, replaces_rules)) =
-            installed.transaction([before, after], &ports, &hosts)
+        let Some(Transaction {
+            commands,
+            cleanup,
+            replaces_rules,
+        }) = installed.transaction([before, after], &ports, &hosts)
         else {
             return Ok(None);
         };
         let mut changes = counted("rules", replaces_rules.into());
-        if !commands.is_empty() {
-            let transaction = json!({ "nftables": commands });
-            namespace.run(move || nft::apply(&transaction)).await?;
-            changes.extend(counted("elements", (!replaces_rules).into()));
-        }
+        changes.extend(counted(
+            "elements",
+            (!replaces_rules && !commands.is_empty()).into(),
+        ));
+        apply(&namespace, commands).await?;
         if replaces_rules {
             let translations = Translations::for_network(after.spec, installed.own());
             // Finding the flows walks the whole host's table.
@@ -301,7 +322,7 @@ impl Networks {
         // Update the routes and neighbours of the changed instances and hosts.
         let mut ids = restarted;
         ids.extend(ports.iter().map(|(id, _, _)| *id));
-        let _turn = self.turn().await;
+        let turn = self.turn().await;
         let mut plugged = after.guests.clone();
         if ids.iter().any(|id| plugged.contains_key(id)) {
             let devices = namespace.run_async(kernel::devices).await?;
@@ -316,6 +337,16 @@ impl Networks {
             .without(&installed.plan(before, &BTreeSet::new(), &[]));
         let change = move || async move { kernel::change(&old, &new, &added).await };
         changes.extend(namespace.run_async(change).await?);
+        drop(turn);
+        apply(&namespace, cleanup).await?;
         Ok(Some(changes))
     }
+}
+
+async fn apply(namespace: &Namespace, commands: Vec<Value>) -> io::Result<()> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let transaction = json!({ "nftables": commands });
+    namespace.run(move || nft::apply(&transaction)).await
 }

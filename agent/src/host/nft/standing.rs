@@ -133,7 +133,12 @@ impl Standing {
 
     /// Whether the table is installed with this content.
     pub(super) fn is(&self, table: &Table) -> bool {
-        table.marks.iter().all(|mark| self.has_chain(table, mark))
+        // An extended table has two hashes until its old one is removed.
+        let chains = self.chains(table.family, &table.name);
+        let hash_count = chains
+            .filter(|chain| chain.starts_with(MARK_PREFIX))
+            .count();
+        hash_count == 1 && table.marks.iter().all(|mark| self.has_chain(table, mark))
     }
 
     pub(super) fn has_chain(&self, table: &Table, name: &str) -> bool {
@@ -182,6 +187,12 @@ mod test {
             assert_eq!(replace(&standing, &tables).expect("made"), 1);
             let table = serde_json::json!({ "table": { "family": "inet", "name": "table_8" } });
             nft::apply(&serde_json::json!({ "nftables": [{ "flush": table }] })).expect("flushed");
+            let standing = Standing::read().expect("read");
+            assert_eq!(replace(&standing, &tables).expect("made"), 1);
+            let mut extension = Rules::extending("inet", "table_9");
+            extension.chain("further");
+            let extension = serde_json::json!({ "nftables": extension.finish().commands() });
+            nft::apply(&extension).expect("extended");
             let standing = Standing::read().expect("read");
             assert_eq!(replace(&standing, &tables).expect("made"), 1);
         });

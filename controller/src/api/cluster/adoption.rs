@@ -140,30 +140,30 @@ fn volume_command(
     project: ProjectId,
     change: &v1::AdoptDiskRequest,
 ) -> Result<Command, Status> {
-            let volume = held_volume(inventory, Origin::Volume(id))?;
-            let name = Some(change.name.as_str()).filter(|name| !name.is_empty());
-            let new = CreateVolume {
-                id,
-                project,
-                name: field::name("name", name.unwrap_or(&format!("adopted-{}", id.hex())))?,
-                size: Some(Mib(volume.size_mib)),
-                backend: Backend::Local,
-                image: None,
-                backup: None,
-                data_only: false,
-                iops: VOLUME_IOPS,
-                mib_per_s: VOLUME_MIB_PER_S,
-            };
-            Ok(Command::AdoptVolume(Box::new(AdoptVolume {
-                node,
-                id,
-                size: Mib(volume.size_mib),
-                content: match volume.file_system || change.file_system {
-                    true => Content::Filesystem,
-                    false => Content::Block,
-                },
-                new: state.volumes.get(&id).is_none().then_some(new),
-            })))
+    let volume = held_volume(inventory, Origin::Volume(id))?;
+    let name = Some(change.name.as_str()).filter(|name| !name.is_empty());
+    let new = CreateVolume {
+        id,
+        project,
+        name: field::name("name", name.unwrap_or(&format!("adopted-{}", id.hex())))?,
+        size: Some(Mib(volume.size_mib)),
+        backend: Backend::Local,
+        image: None,
+        backup: None,
+        data_only: false,
+        iops: VOLUME_IOPS,
+        mib_per_s: VOLUME_MIB_PER_S,
+    };
+    Ok(Command::AdoptVolume(Box::new(AdoptVolume {
+        node,
+        id,
+        size: Mib(volume.size_mib),
+        content: match volume.file_system || change.file_system {
+            true => Content::Filesystem,
+            false => Content::Block,
+        },
+        new: state.volumes.get(&id).is_none().then_some(new),
+    })))
 }
 
 /// Returns why the discard of a stray copy may lose data, or `None` if it cannot.
