@@ -20,8 +20,8 @@ use crate::volume::changes::{CHUNK_BYTES, offset};
 
 /// Direct I/O needs addresses and lengths that are multiples of the disk's largest sector.
 const ALIGNMENT_BYTES: usize = 4096;
-/// Cached writes are synced after this many chunks. One sync at the end would hold up the disk's
-/// other users, such as a controller, for seconds.
+/// A restore syncs after this many chunks, because the disk has a cache too. One sync at the end
+/// would hold up the disk's other users, such as a controller, for seconds.
 const CHUNKS_PER_SYNC: usize = (16 << 20) / CHUNK_BYTES;
 
 /// The file that a restore fills.
@@ -30,7 +30,7 @@ pub struct Target {
     /// The same file, opened for direct I/O.
     direct: Option<File>,
     length: u64,
-    cached_writes: AtomicUsize,
+    writes: AtomicUsize,
 }
 
 impl Target {
@@ -39,7 +39,7 @@ impl Target {
             direct: open_direct(&cached)?,
             length: cached.metadata()?.len(),
             cached,
-            cached_writes: AtomicUsize::new(0),
+            writes: AtomicUsize::new(0),
         })
     }
 
@@ -50,11 +50,9 @@ impl Target {
         }
         // Only a disk's last chunk can have an odd length.
         let is_aligned = bytes.len().is_multiple_of(ALIGNMENT_BYTES);
-        if let Some(direct) = self.direct.as_ref().filter(|_| is_aligned) {
-            return direct.write_all_at(bytes, at);
-        }
-        self.cached.write_all_at(bytes, at)?;
-        let count = self.cached_writes.fetch_add(1, Ordering::Relaxed) + 1;
+        let direct = self.direct.as_ref().filter(|_| is_aligned);
+        direct.unwrap_or(&self.cached).write_all_at(bytes, at)?;
+        let count = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
         match count.is_multiple_of(CHUNKS_PER_SYNC) {
             true => self.cached.sync_data(),
             false => Ok(()),
