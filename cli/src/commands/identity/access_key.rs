@@ -15,8 +15,8 @@ use nube_proto::v1::{
 use super::principal;
 use crate::commands::App;
 use crate::commands::identity::principal::args::{AccessKey as Verb, CreateAccessKey, KeyRole};
+use crate::config::Profile;
 use crate::config::credentials_file::CredentialsFile;
-use crate::config::{Profile, named};
 use crate::files::Reserved;
 use crate::output::progress::warn;
 use crate::output::table::lines;
@@ -39,13 +39,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::List => {
             let request = ListAccessKeysRequest::default();
-            let mut response = client.all("list access keys", request).await?;
-            // A cluster admin gets the keys of all projects, whichever project the call names.
-            if let Some(project) = named(&app.global.project) {
-                response
-                    .access_keys
-                    .retain(|key| key.project_name == project || key.project_id == project);
-            }
+            let response = client.all("list access keys", request).await?;
             app.output.list(&response, &response.access_keys)
         }
         Verb::Confirm { access_keys } => {

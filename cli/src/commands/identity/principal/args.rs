@@ -74,8 +74,6 @@ pub enum Role {
 pub enum AccessKey {
     Create(CreateAccessKey),
     /// List access keys. Admins also see those of other principals.
-    ///
-    /// With --project, it lists only the keys of that project.
     #[command(visible_alias = "ls")]
     List,
     /// Reactivate keys that were restored from a backup. Requires the cluster admin role.

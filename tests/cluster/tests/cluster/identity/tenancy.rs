@@ -172,11 +172,6 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
     let create = ["access-key", "create", "--principal", "alice"];
     let made =
         cloud.json(&[&create[..], &["--project", "default", "--role", "viewer"]].concat())?;
-    cloud.ctl(&["project", "create", "other"])?;
-    for (project, is_listed) in [("default", true), ("other", false)] {
-        let list = cloud.ctl(&["access-key", "list", "--project", project])?;
-        assert_eq!(list.contains("alice"), is_listed, "{project}: {list}");
-    }
     let token = made["token"].as_str().context("a token")?;
     let api = Api::outsider(&cloud)?.with_token(token);
     let runtime = tokio::runtime::Builder::new_current_thread()
