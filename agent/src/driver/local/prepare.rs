@@ -23,6 +23,11 @@ impl LocalDriver {
             // An earlier removal of this instance was interrupted.
             self.remove_guest(spec.instance).await?;
         }
+        if is_incoming {
+            // A restored cluster may have placed the instance here before. The task of that sleep
+            // would take the arriving VM for awake, and overwrite its journal.
+            self.sleepers.forget(spec.instance);
+        }
         let mut slot = self.slot(spec.instance).await;
         let before = directory
             .read()

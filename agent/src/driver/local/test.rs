@@ -22,6 +22,7 @@ use crate::sandbox::record::{Directory, Record};
 use crate::sandbox::watch::GuestExit;
 use crate::sandbox::{Fence, socket};
 
+mod arrival;
 mod boot_snapshot;
 mod console;
 mod copy;
