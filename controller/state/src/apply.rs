@@ -24,6 +24,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     state.index = index;
     clock::advance(state, envelope.at);
     if is_just_restored {
+        clock::review_restore(state);
         instance::update::postpone_expiries(state);
         invoice::numbering::review_restore(state);
         crate::identity::child::end::review_restore(state);

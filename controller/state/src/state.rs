@@ -54,6 +54,9 @@ pub struct Cluster {
     pub roll: Option<crate::cluster::roll::Claim>,
     #[n(9)]
     pub ca: Option<crate::cluster::ca::Rotation>,
+    /// The time of the first entry after its last restore, from cluster version 4.
+    #[n(10)]
+    pub resumed_at: Option<TimestampMs>,
 }
 
 /// Indexes over the tables.
@@ -367,6 +370,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         default_schedule: None,
         roll: None,
         ca: None,
+        resumed_at: None,
         version: None,
         revoked_operators: None,
         awaits_invoice_number: false,

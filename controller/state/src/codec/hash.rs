@@ -24,6 +24,7 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     if let Some(cluster) = &mut meta.cluster {
         cluster.id = [0; 16];
         cluster.restored_at = None;
+        cluster.resumed_at = None;
         cluster.awaits_invoice_number = false;
         cluster.version = None;
     }
@@ -60,6 +61,9 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
         .is_some_and(|cluster| cluster.awaits_invoice_number)
     {
         hasher.update(&[1]);
+    }
+    if let Some(resumed_at) = state.cluster.and_then(|cluster| cluster.resumed_at) {
+        hasher.update(&resumed_at.0.to_be_bytes());
     }
     let problems = (!state.problems.is_empty()).then(|| state.problems.digest());
     for lanes in [state.members.digest(), state.join_tokens.digest()]

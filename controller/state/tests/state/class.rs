@@ -8,6 +8,7 @@ mod handout;
 mod hours;
 mod lab;
 mod reset;
+mod restored;
 
 use std::collections::BTreeSet;
 

@@ -5,6 +5,7 @@ use nube_types::ability::Ability;
 use nube_types::limits::STOP_TIMEOUT_S;
 use nube_types::{InstanceId, Name, ProjectId, SshKeyId, TimestampMs};
 
+use crate::cluster::clock::RESTORE_GRACE_MS;
 use crate::cluster::event::Note;
 use crate::compute::hardware;
 use crate::compute::instance::{self, Instance, InstanceState, keys};
@@ -12,9 +13,6 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::storage::restore::recovery;
 use crate::{SshKey, resource};
-
-/// After a restore, no instance expires for this long.
-const RESTORE_GRACE_MS: u64 = 24 * 3600 * 1000;
 
 /// What is `None` or empty stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

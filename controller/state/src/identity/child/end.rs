@@ -51,12 +51,16 @@ impl Child {
         matches!(self.phase, Phase::Ended(_))
     }
 
+    fn deletion_time(&self, state: &State, ended_at: TimestampMs) -> TimestampMs {
+        clock::after_restore_grace(state, self.limits.deletion_after(ended_at))
+    }
+
     fn due_step(&self, state: &State) -> Option<Step> {
         let ends_at = self.limits.ends_at?;
         let step = match self.phase {
             Phase::Active | Phase::Warned if ends_at <= state.time => Step::Stop { ends_at },
             Phase::Active if ends_at.since_ms(state.time) <= WARNING_MS => Step::Warn { ends_at },
-            Phase::Ended(at) if self.limits.deletion_after(at) <= state.time => Step::Delete,
+            Phase::Ended(at) if self.deletion_time(state, at) <= state.time => Step::Delete,
             _ => return None,
         };
         let is_clock_trusted = clock::unconfirmed_since(state).is_none();
@@ -95,7 +99,7 @@ pub(crate) fn advance(state: &mut State, project: ProjectId) -> Result<Outcome, 
 fn enter(state: &mut State, child: Child, phase: Phase, ends_at: TimestampMs) {
     let topic = Topic::Ending(Ending {
         ends_at,
-        deleted_at: child.limits.deletion_after(ends_at.max(state.time)),
+        deleted_at: child.deletion_time(state, ends_at.max(state.time)),
         has_ended: phase != Phase::Warned,
     });
     let is_parent_notified = super::living(state, child.parent).any(|sibling| {

@@ -305,7 +305,7 @@ pub(super) fn expired(state: &State, coursework: &Coursework) -> Option<Replaced
     };
     let disks = coursework.replaced_disks.iter().copied();
     let expired = disks
-        .filter(|disk| disk.kept_until() <= state.time)
+        .filter(|disk| clock::after_restore_grace(state, disk.kept_until()) <= state.time)
         .find(is_unused);
     expired.filter(|_| clock::unconfirmed_since(state).is_none())
 }

@@ -9,6 +9,7 @@ use nube_types::{OperationId, ProjectId, TimestampMs};
 use super::job::{self, StartBackup};
 use super::retention::Retention;
 use super::{Backup, Origin, setup};
+use crate::cluster::clock;
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
 use crate::cluster::operation;
@@ -261,6 +262,7 @@ fn expired(state: &State, schedule: &BackupSchedule) -> Vec<Backup> {
     let stays = |backup: &&Backup| {
         kept.contains(&backup.id)
             || backup.is_held
+            || clock::is_in_restore_grace(state, backup.created_at)
             || crate::identity::class::collection::is_needed(state, backup)
             || reference::check_unused(state, *backup).is_err()
     };
