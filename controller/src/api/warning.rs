@@ -12,6 +12,7 @@ use nube_present::resource::network::exposed_port;
 use nube_present::resource::network::published_name;
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
+use nube_state::compute::timetable::{Timetable, Week};
 use nube_state::network::load_balancer::Options;
 use nube_state::network::network;
 use nube_state::storage::backup::{Origin, protection};
@@ -71,6 +72,15 @@ pub fn add(text: impl Into<String>) {
             warnings.push(text);
         }
     });
+}
+
+/// Warns if new hours of a class drop the binding of its old ones.
+pub fn if_no_longer_binding(old: Option<&Timetable>, new: &Week) {
+    if old.is_some_and(|old| old.week.is_binding) && !new.is_binding {
+        add(
+            "the hours are no longer binding, so students can run their servers between lessons; add --binding to prevent that",
+        );
+    }
 }
 
 /// Returns the first instance of a change. All of one launch are alike.

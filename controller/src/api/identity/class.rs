@@ -362,13 +362,9 @@ impl ClassService for Service {
             let plan = plan.transpose()?.map(|plan| {
                 timetable::after_running_lesson(class.hours.as_ref(), plan, state.time)
             });
-            let was_binding = class.hours.as_ref().is_some_and(|old| old.week.is_binding);
             match &plan {
                 None => warn_of_other_lessons(state, class),
-                Some((week, _)) if was_binding && !week.is_binding => warning::add(
-                    "the hours are no longer binding, so students can run their servers between lessons; add --binding to prevent that",
-                ),
-                Some(_) => {}
+                Some((week, _)) => warning::if_no_longer_binding(class.hours.as_ref(), week),
             }
             Ok(Command::SetTimetable(
                 Owner::Class(class.parent, class.name.clone()),

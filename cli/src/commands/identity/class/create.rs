@@ -64,7 +64,8 @@ pub async fn run(app: &App, client: &Client, args: Create) -> Result<()> {
         let loss = format!("{} with all contents{when}", deletions.join(", "));
         confirm::ask(args.confirm, &loss, &name)?;
     }
-    if !plan.changes.is_empty() {
+    // The plan lists only the changes of children, and the hours belong to the class.
+    if !plan.changes.is_empty() || spec.hours.is_some() {
         apply(client, &spec, &plan).await?;
     }
     if plan.needs_links {

@@ -136,6 +136,7 @@ impl Plan {
         let removed = plan.compare(&state)?;
         plan.make_room(context, &state, removed)?;
         plan.order_steps();
+        plan.warn_of_new_hours(&state);
         if plan.spec.invites {
             check_console(context, &state)?;
         }
@@ -294,10 +295,14 @@ impl Plan {
         ));
         if child.removed.is_none()
             && (child.limits != self.spec.limits
+                || self.spec.names_other_quota(project.quota)
                 || seat.lab != wanted.lab
-                || (seat.lab.is_none() && seat.image != wanted.image))
+                || (seat.lab.is_none()
+                    && (seat.image != wanted.image || seat.instance_type != wanted.instance_type)))
         {
-            warning::add("those who are in the class already keep their template, limits and end");
+            warning::add(
+                "those who are in the class already keep their template, type, quota, limits and end",
+            );
         }
         let is_uninvited = |person: &&Attendee| {
             let mut invitations = invitation::of_scope(state, Some(project.id));

@@ -2,11 +2,13 @@
 
 use nube_state::State;
 use nube_state::compute::timetable::{self, Owner, Period, Week};
+use nube_state::identity::class;
 use tonic::Status;
 
 use super::Plan;
 use crate::api::compute::launch;
 use crate::api::identity::child::control;
+use crate::api::warning;
 use crate::context::Context;
 use crate::placement::lessons::{self, Claim, Reservations};
 use crate::wire::field;
@@ -19,6 +21,17 @@ impl Plan {
         let new = self.spec.hours.clone()?;
         let is_changed = present.is_none_or(|present| present.week != new.0);
         is_changed.then(|| after_running_lesson(present, new, state.time))
+    }
+
+    /// Warns if an existing class gets other hours, because no step of the plan shows that.
+    pub(super) fn warn_of_new_hours(&self, state: &State) {
+        let exists = class::seats(state, self.spec.parent, &self.spec.class)
+            .next()
+            .is_some();
+        if let Some((week, _)) = self.new_hours(state).filter(|_| exists) {
+            warning::add("the whole class gets the new hours");
+            warning::if_no_longer_binding(timetable::get(state, &self.owner()), &week);
+        }
     }
 
     pub fn owner(&self) -> Owner {

@@ -134,6 +134,11 @@ impl Spec {
         })
     }
 
+    /// Returns whether the request sets a part of the quota to another value than this one has.
+    pub fn names_other_quota(&self, present: Quota) -> bool {
+        settings::quota(self.quota, present) != present
+    }
+
     /// Returns the quota of a new child. By default it fits its number of instances.
     pub fn quota(&self, seat: &Seat) -> Result<Quota, Status> {
         let sizes = || self.launches.iter().map(|launch| &launch.size);

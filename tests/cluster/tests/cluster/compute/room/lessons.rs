@@ -108,6 +108,10 @@ fn only_the_classes_that_meet_together_must_fit_together() -> Result<()> {
         .ok()?;
     let again = school.create("school", "os", Some("8-10"))?.ok()?;
     assert!(again.contains("already matches"), "{again}");
+    let moved = school.create("school", "web", Some("15-17"))?;
+    assert!(moved.err.contains("gets the new hours"), "{moved:?}");
+    let hours = json(cloud, "--project school class status web")?["hours"].take();
+    assert_eq!(hours["lessons"], format!("{} 15:00-17:00", school.day));
 
     let set_hours = |hours: &str| {
         format!(
