@@ -49,7 +49,7 @@ pub fn read(requested: &v1::Timetable, now: TimestampMs) -> Result<(Week, Period
 }
 
 /// Returns new hours with the period that they begin in. The lesson that runs under the `old` ones
-/// keeps its end if it is an extra one, or if nothing else would end it.
+/// keeps its end only if it is an extra one.
 pub fn after_running_lesson(
     old: Option<&Timetable>,
     (week, period): (Week, Period),
@@ -59,10 +59,7 @@ pub fn after_running_lesson(
         return (week, period);
     };
     let is_extra = period_at(&old.week, now).is_ok_and(|regular| regular != old.period);
-    let keeps_end = match period.is_open {
-        true => is_extra && period.until < old.period.until,
-        false => is_extra || !week.is_binding,
-    };
+    let keeps_end = is_extra && (!period.is_open || period.until < old.period.until);
     (week, if keeps_end { old.period } else { period })
 }
 
@@ -288,7 +285,7 @@ mod test {
     }
 
     #[test]
-    fn new_hours_leave_a_running_lesson_its_end() {
+    fn new_hours_leave_only_an_extra_lesson_its_end() {
         let now = "2027-01-04T10:00Z";
         let regular = in_berlin("Mon 10-12", now).expect("valid");
         let extra = Timetable {
@@ -302,7 +299,7 @@ mod test {
             (&extra, "Thu 10-12", true, true),
             (&extra, "Mon 10-12", false, true),
             (&extra, "Mon 10-20", false, false),
-            (&regular, "Thu 10-12", false, true),
+            (&regular, "Thu 10-12", false, false),
             (&regular, "Thu 10-12", true, false),
             (&regular, "Mon 10-11:30", false, false),
         ] {

@@ -196,8 +196,8 @@ pub(crate) fn defer_first_start(state: &State, instance: &mut Instance, awaits_l
     }
 }
 
-/// Sets or removes a timetable. An open period starts the instances, but between lessons only a
-/// binding timetable acts at once.
+/// Sets or removes a timetable. It acts on the instances only if it begins or ends a lesson, or is
+/// binding between lessons.
 pub(crate) fn set(
     state: &mut State,
     owner: Owner,
@@ -227,9 +227,10 @@ pub(crate) fn set(
             why,
         ));
     }
+    let was_open = old.as_ref().is_some_and(|old| old.period.is_open);
     match plan {
         None => put(state, &owner, None),
-        Some((week, period)) if period.is_open || week.is_binding => {
+        Some((week, period)) if period.is_open != was_open || (week.is_binding && !was_open) => {
             enter(state, &owner, week, period)
         }
         Some((week, period)) => put(
@@ -238,7 +239,7 @@ pub(crate) fn set(
             Some(Timetable {
                 week,
                 period,
-                since: state.time,
+                since: old.map_or(state.time, |old| old.since),
             }),
         ),
     }

@@ -43,6 +43,28 @@ fn an_extra_lesson_is_not_audited_as_new_hours() {
 }
 
 #[test]
+fn new_hours_end_the_running_lesson_even_if_they_are_not_binding() {
+    let mut cloud = term();
+    for is_open in [true, false] {
+        let hours = (week(false), period(is_open, HOUR_MS));
+        cloud.done(Command::SetTimetable(class_owner(), Some(hours)));
+    }
+    let request = cloud.instance(VM).sleep.as_ref().map(|sleep| sleep.request);
+    assert_eq!(request, Some(Request::Sleep));
+}
+
+#[test]
+fn new_hours_start_no_server_that_was_stopped_in_the_running_lesson() {
+    let mut cloud = term();
+    let hours = (week(false), period(true, HOUR_MS));
+    cloud.done(Command::SetTimetable(class_owner(), Some(hours)));
+    cloud.done(fixture::action(VM, PowerAction::Stop, false));
+    cloud.settle();
+    cloud.done(set_hours(true, 2 * HOUR_MS));
+    assert_eq!(cloud.instance(VM).desired, DesiredState::Stopped);
+}
+
+#[test]
 fn a_sleep_defers_the_minimum_charge_and_a_stop_keeps_it() {
     let spent = |state: &State| budget::spent(state, PROJECT, UtcMonth::containing(state.time));
     let mut cloud = term();
