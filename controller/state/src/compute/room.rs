@@ -301,7 +301,8 @@ fn follow_held(state: &State, before: &Instance, after: &mut Instance) {
     let is_saved = is_at_rest
         && after.last_release() > after.undone_release()
         && after.applied_generation >= after.generation
-        && begun_move.is_none();
+        && begun_move.is_none()
+        && !instance::sleep::hold::is_brief(state, after);
     let has_left_devices = before.holds_room() && before.node != after.node;
     let lacks_devices = after.device_need().is_some()
         && (has_left_devices || (after.is_starting() && !device::are_usable(state, after)));

@@ -1,5 +1,6 @@
 //! The instances of a class with hours release their room, and others give way to its lessons.
 
+use nube_state::cluster::operation;
 use nube_state::command::{LaunchInstances, LaunchOptions, PowerAction};
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::room::grant::{self, Sacrifice};
@@ -7,10 +8,10 @@ use nube_state::storage::backup::Origin;
 use nube_state::{Command, InstanceState, Reason};
 
 use super::{Cloud, FIRST, RUNNING_MIB, SECOND, THIRD, furnished};
-use crate::class::{DAY_MS, HOUR_MS, class_owner, period, set_hours, week};
+use crate::class::{DAY_MS, HOUR_MS, class_owner, collect, period, set_hours, week};
 use crate::fixture::room::{self, CONTAINER, ORDINARY, WHOLE, WHOLE_MIB, vacate};
 use crate::fixture::{OTHER, PROJECT, at_ms};
-use crate::storage::restore::{HOME, MINUTE_MS, SPARE};
+use crate::storage::restore::{HOME, MINUTE_MS, SPARE, loss};
 
 /// [`PROJECT`] is a student's, whose class has a lesson for the next hour.
 fn in_lesson() -> Cloud {
@@ -73,6 +74,40 @@ fn a_class_releases_its_room_after_a_lesson_and_asks_for_it_at_the_next() {
     cloud.grant(FIRST, HOME);
     cloud.answer(FIRST, false);
     assert_eq!(cloud.billed_s(FIRST), [(0, Some(3_600)), (86_400, None)]);
+}
+
+/// [`FIRST`] has saved its memory for a collection, and its host has offered its room.
+fn collecting() -> Cloud {
+    let mut cloud = in_lesson();
+    cloud.run_on_home(PROJECT, FIRST, ORDINARY);
+    loss::report(&mut cloud, Origin::Instance(FIRST), true);
+    cloud.done(collect(1, 0));
+    cloud.answer(FIRST, true);
+    cloud.release(FIRST);
+    cloud
+}
+
+#[test]
+fn a_vm_keeps_its_room_during_a_collection() {
+    let mut cloud = collecting();
+    assert_eq!(cloud.memory_used_mib(HOME), RUNNING_MIB);
+    let backup = operation::running(cloud.state())
+        .find(|running| running.as_backup().is_some())
+        .map(|running| running.id);
+    cloud.store(backup.expect("a backup runs"), |_| ());
+    cloud.lead(1);
+    assert_eq!(cloud.open_request(FIRST), Some(Request::Wake));
+    assert_eq!(
+        (cloud.memory_used_mib(HOME), cloud.waiting()),
+        (RUNNING_MIB, vec![])
+    );
+}
+
+#[test]
+fn the_end_of_a_lesson_frees_the_room_of_a_vm_that_is_being_collected() {
+    let mut cloud = collecting();
+    cloud.done(set_hours(false, DAY_MS));
+    assert_eq!(cloud.memory_used_mib(HOME), 0);
 }
 
 #[test]

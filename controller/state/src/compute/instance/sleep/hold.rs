@@ -9,6 +9,7 @@ use super::{Request, Sleep};
 use crate::billing::usage;
 use crate::cluster::operation::moves;
 use crate::compute::instance::{self, Instance, power};
+use crate::compute::room;
 use crate::identity::class::collection;
 use crate::{Command, Outcome, Refusal, State};
 
@@ -43,9 +44,18 @@ pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
     instance.is_up() && (instance.is_asleep() || instance.is_held_asleep() || can_be_saved())
 }
 
+/// Returns whether only a collection holds the instance, and it wakes afterwards. It keeps its room
+/// for that time.
+pub(crate) fn is_brief(state: &State, instance: &Instance) -> bool {
+    let after_hold = instance.sleep.as_ref().and_then(|sleep| sleep.after_hold);
+    after_hold == Some(Request::Wake) && !super::is_limited(state, instance)
+}
+
 /// Ends the instance's billed run, asks it to sleep, and remembers what it does after the hold.
 pub(crate) fn begin(state: &mut State, mut instance: Instance) {
     if instance.is_held_asleep() {
+        // A limit frees the room that the instance has kept during a collection.
+        room::review(state, instance.id);
         return;
     }
     usage::close(state, instance.id, state.time, EndReason::Slept);
