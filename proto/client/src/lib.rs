@@ -389,7 +389,9 @@ impl<'a> Tries<'a> {
             self.rejection.get_or_insert_with(|| {
                 Error::untrusted(format!("{action}: {address}: {reason}")).hint(
                     "check `ca`, `cert` and `key`: `cloudctl context show` names the files. If the \
-                     cluster's CA was replaced, a tenant logs in again, and an operator runs \
+                     cluster's CA was replaced, as by a restore, an old credentials file no longer \
+                     works: a tenant copies the new `ca.pem` over `ca`, or runs `cloudctl login \
+                     --replace` with a new file or the console's URL. An operator runs \
                      `cloud-controller certify-operator` on a controller's host",
                 )
             });

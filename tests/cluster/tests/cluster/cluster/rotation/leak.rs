@@ -215,7 +215,7 @@ fn a_stolen_controller_opens_nothing_after_the_rotations_for_a_leak() -> Result<
     cloud.until("the rotation has finished by itself", || {
         let ca = json(cloud, "cluster ca")?;
         ensure!(ca["stage"] == "CA_STAGE_FINISHED", "{ca}");
-        tenant.is_refused("CA was replaced")
+        tenant.is_refused("copies the new `ca.pem`")
     })?;
     fs::copy(
         cloud.dir().join("pki/ca.pem"),
