@@ -96,6 +96,9 @@ pub enum Command {
         /// Only stop the instances: press the power button, and force them off after --grace.
         #[arg(long)]
         keep_disks: bool,
+        /// Also remove the namespaces and cgroups, because the host is about to get another id.
+        #[arg(long, hide = true, requires = "keep_disks")]
+        retire_id: bool,
         /// How long guests have to shut down.
         #[arg(
             long,

@@ -86,12 +86,13 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
             config,
             netns,
             keep_disks,
+            retire_id,
             grace,
         } => {
             let keep_disks = keep_disks.then_some(Duration::from_secs(grace.into()));
             drop(start_logging());
             let config = Config::load(&config)?;
-            for line in block_on(run::clean(&config, netns, keep_disks))? {
+            for line in block_on(run::clean(&config, netns, keep_disks, retire_id))? {
                 println!("{line}");
             }
             Ok(())

@@ -382,26 +382,33 @@ async fn until_signal(mut tasks: JoinSet<()>) -> anyhow::Result<()> {
 }
 
 /// Removes all guests of this node, their records and the image cache. With `keep_disks`, only
-/// stops the guests, and gives them that long to shut down.
+/// stops the guests, and gives them that long to shut down. `retire_id` then also removes what an
+/// agent with another id would not find.
 pub async fn clean(
     config: &Config,
     netns: Option<String>,
     keep_disks: Option<Duration>,
+    retire_id: bool,
 ) -> anyhow::Result<Vec<String>> {
     let _lock = lock(config)?;
     let proxy_directory = proxy::directory(&config.data_dir);
     proxy::stop(&proxy_directory)
         .await
         .context("cannot stop the proxy")?;
-    if let Some(grace) = keep_disks {
-        return halt(config, netns, grace).await;
-    }
-    proxy::remove_files(&proxy_directory).context("cannot remove the proxy's files")?;
     let target = clean::Target {
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),
-        host_namespace: netns,
+        host_namespace: netns.clone(),
     };
+    if let Some(grace) = keep_disks {
+        let mut lines = halt(config, netns, grace).await?;
+        if retire_id {
+            let removed = clean::retire_id(&target).await;
+            lines.extend(removed.context("cannot remove the namespaces and cgroups")?);
+        }
+        return Ok(lines);
+    }
+    proxy::remove_files(&proxy_directory).context("cannot remove the proxy's files")?;
     let mut removed = clean::clean(&target)
         .await
         .context("cannot remove all guests")?;

@@ -43,9 +43,9 @@ pub struct Target {
     pub host_namespace: Option<String>,
 }
 
-/// Removes processes, taps, namespaces, rules, cgroups and directories, and returns a description
-/// of each. Idempotent.
-pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
+/// Removes the processes, namespaces and cgroups that belong to the node's id, and returns a
+/// description of each. The disks and the host's own namespace stay as they are.
+pub async fn retire_id(target: &Target) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     let cgroups = Cgroups::detect(target.node.hex())?;
     let cgroup_names = cgroups.list();
@@ -79,7 +79,6 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         Namespace::named(name.clone()).delete()?;
         removed.push(format!("network namespace {name}"));
     }
-    clean_host(target).await?;
     for name in cgroup_names {
         cgroups.remove(&name).await?;
         removed.push(format!("cgroup {name}"));
@@ -88,6 +87,14 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     unless_absent(std::fs::remove_dir_all(sleep_keys))?;
     cgroups.remove_node()?;
     cgroups.remove_top()?;
+    Ok(removed)
+}
+
+/// Removes processes, taps, namespaces, rules, cgroups and directories, and returns a description
+/// of each. Idempotent.
+pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
+    let mut removed = retire_id(target).await?;
+    clean_host(target).await?;
     // The files go last. These directories are siblings of the instances' directory.
     for name in ["volumes", "sockets", "imports"] {
         unless_absent(std::fs::remove_dir_all(

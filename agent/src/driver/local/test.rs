@@ -453,9 +453,10 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
     let (_, unexplained) = driver.recover().await.expect("recovered");
     assert_eq!(unexplained.len(), 1, "{unexplained:?}");
     assert!(foreign.exists());
+    clean::retire_id(&bench.target()).await.expect("retired");
+    assert!(!foreign.exists() && bench.config.instances_dir.exists());
     let removed = clean::clean(&bench.target()).await.expect("cleaned");
-    assert_eq!(removed.len(), 2, "{removed:?}");
-    assert!(!foreign.exists());
+    assert_eq!(removed.len(), 1, "{removed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

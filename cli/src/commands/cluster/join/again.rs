@@ -57,12 +57,12 @@ pub async fn enroll_again(
     Ok((answer, config))
 }
 
-/// Stops the guests and removes the tunnel that are named after the host's old id. The new id is
-/// settled by now, so a failure is only a warning.
+/// Stops the guests of the host's old id, and removes its tunnel, namespaces and cgroups. The new id
+/// is settled by now, so a failure is only a warning.
 pub fn end_old_identity(old_config: &Path) {
     let cleaned = binary("cloud-agent").and_then(|agent| {
         let mut clean = std::process::Command::new(agent);
-        clean.args(["clean", "--keep-disks", "--config"]);
+        clean.args(["clean", "--keep-disks", "--retire-id", "--config"]);
         quietly(clean.arg(old_config)).context("cleaning up")
     });
     if let Err(error) = cleaned {
