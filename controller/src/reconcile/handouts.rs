@@ -8,12 +8,13 @@ use nube_proto::files::split;
 use nube_proto::v1::CopyFiles;
 use nube_state::identity::child::Child;
 use nube_state::identity::class;
-use nube_state::identity::class::handout::{self, Handout, RecordHandout};
-use nube_state::{Command, Instance, State};
+use nube_state::identity::class::handout::{self, Attempt, Handout, RecordHandout};
+use nube_state::{Command, Instance, Outcome, State};
 use nube_types::ProjectId;
 use tonic::Status;
 
 use super::delivery::Queue;
+use super::{leading_term, propose};
 use crate::context::{Context, SharedContext};
 use crate::replication;
 use crate::sessions::attach::{Attached, FromGuest, Up};
@@ -53,27 +54,65 @@ impl Queue for Deliveries {
     }
 
     async fn attempt(context: &SharedContext, child: Child) -> Option<Command> {
-        let (server, handout) = {
+        let (server, handout, may_repeat) = {
             let state = context.views.now();
             let (server, handout) = handout::next(&state, child.project)?;
-            (server.clone(), handout.clone())
+            let may_repeat = handout::may_have_arrived(&state, server, handout);
+            (server.clone(), handout.clone(), may_repeat)
         };
         let limit =
             COPY_BASE + Duration::from_secs(handout.archive.size_bytes / SLOWEST_BYTES_PER_S);
-        let problem = match tokio::time::timeout(limit, deliver(context, &server, &handout)).await {
-            Ok(copied) => copied.err().map(|error| error.message().to_owned()),
-            Err(_late) => Some("the server has not taken the files in time".to_owned()),
+        let delivering = deliver(context, &server, &handout, may_repeat);
+        let attempt = match tokio::time::timeout(limit, delivering).await {
+            Ok(Ok(attempt)) => attempt,
+            Ok(Err(error)) => Attempt::Failed(error.message().to_owned()),
+            Err(_late) => Attempt::Failed("the server has not taken the files in time".to_owned()),
         };
-        Some(Command::RecordHandout(RecordHandout {
-            server: server.id,
-            epoch: server.epoch,
-            handout: handout.id,
-            problem,
-        }))
+        Some(record(&server, &handout, attempt))
     }
 }
 
-async fn deliver(context: &Context, server: &Instance, handout: &Handout) -> Result<(), Status> {
+fn record(server: &Instance, handout: &Handout, attempt: Attempt) -> Command {
+    Command::RecordHandout(RecordHandout {
+        server: server.id,
+        epoch: server.epoch,
+        handout: handout.id,
+        attempt,
+    })
+}
+
+/// Commits that the files are about to be sent, because the result may be lost with this leader.
+async fn begin(context: &Context, server: &Instance, handout: &Handout) -> Result<(), Status> {
+    let interrupted = || Status::unavailable("the copy was interrupted before it began");
+    let term = leading_term(context).ok_or_else(interrupted)?;
+    match propose(context, term, record(server, handout, Attempt::Begun)).await {
+        Ok(Outcome::Done) => Ok(()),
+        _ => Err(interrupted()),
+    }
+}
+
+/// Returns whether the server has anything at the handout's path.
+async fn has_path(context: &Context, server: &Instance, handout: &Handout) -> Result<bool, Status> {
+    let own_path = handout.path();
+    // The folder comes first, because a path without a parent cannot be opened.
+    for path in [handout.folder.as_str(), own_path.trim_end_matches('/')] {
+        let (_unused_link, kind) = open(context, server, path).await?;
+        if kind == IS_MISSING {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn deliver(
+    context: &Context,
+    server: &Instance,
+    handout: &Handout,
+    may_repeat: bool,
+) -> Result<Attempt, Status> {
+    if may_repeat && has_path(context, server, handout).await? {
+        return Ok(Attempt::Skipped);
+    }
     let folder = &handout.folder;
     let (mut link, mut kind) = open(context, server, folder).await?;
     if kind == IS_MISSING {
@@ -86,11 +125,12 @@ async fn deliver(context: &Context, server: &Instance, handout: &Handout) -> Res
         return Err(Status::aborted(format!("{folder} is not a folder")));
     }
     let archive = replication::read(context, &handout.archive.sha256, 0).await;
-    send(
-        link,
-        archive.map_err(|error| status::blob_status("handout", &error))?,
-    )
-    .await
+    let archive = archive.map_err(|error| status::blob_status("handout", &error))?;
+    if !may_repeat {
+        begin(context, server, handout).await?;
+    }
+    send(link, archive).await?;
+    Ok(Attempt::Copied)
 }
 
 fn archive_of_folder(name: &str) -> std::io::Result<Vec<u8>> {

@@ -28,6 +28,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         instance::update::postpone_expiries(state);
         invoice::numbering::review_restore(state);
         crate::identity::child::end::review_restore(state);
+        crate::identity::class::review_restore(state);
         crate::storage::volume::host::review_restore(state);
     }
     if let Some(request) = &envelope.request

@@ -221,6 +221,7 @@ pub(crate) fn adopt_instance(
                 follow_power(state, adopted, true);
             }
         }
+        crate::identity::class::note_adoption(state, id);
         node::review(state, node);
         Ok(Outcome::Made(id.0))
     })

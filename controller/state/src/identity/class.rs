@@ -392,6 +392,23 @@ pub(crate) fn after_backup(
     }
 }
 
+/// Allows for what has happened in the servers between the cluster's backup and its restore.
+pub(crate) fn review_restore(state: &mut State) {
+    for class in Vec::from_iter(state.classes.iter().cloned()) {
+        for project in class.students(state) {
+            handout::mark_pending_unconfirmed(state, project);
+        }
+    }
+}
+
+/// Allows for what has happened in an adopted instance while the state did not know its disk.
+pub(crate) fn note_adoption(state: &mut State, id: InstanceId) {
+    let Some(server) = state.instances.get(&id).cloned() else {
+        return;
+    };
+    handout::mark_pending_unconfirmed(state, server.project);
+}
+
 /// Drops what belongs to a deleted child, and the class with its last child.
 pub(crate) fn forget_seat(state: &mut State, parent: ProjectId, name: &Name, project: ProjectId) {
     state.coursework.remove(&project);

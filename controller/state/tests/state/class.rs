@@ -123,6 +123,12 @@ impl Cloud {
         }));
     }
 
+    /// Makes the next entry the first of a cluster that was restored from the present state.
+    fn restore_cluster(&mut self) {
+        let state = &mut self.cluster.state;
+        state.cluster.as_mut().expect("a cluster").restored_at = Some(state.index);
+    }
+
     /// The student starts as many backups of new volumes as a project may have operations.
     fn use_up_operations(&mut self) {
         for _ in 0..OPERATIONS_PER_PROJECT_MAX {
@@ -168,7 +174,7 @@ impl Cloud {
 fn the_commands_of_a_term_are_recorded() {
     use nube_state::identity::child::template::SetClassTemplate;
     use nube_state::identity::class::exam::Exam;
-    use nube_state::identity::class::handout::RecordHandout;
+    use nube_state::identity::class::handout::{Attempt, RecordHandout};
     use nube_state::identity::class::reset::Replacement;
     use nube_types::{ImageId, InstanceId, NodeId, PlacementEpoch, ProjectId};
 
@@ -212,7 +218,7 @@ fn the_commands_of_a_term_are_recorded() {
             server,
             epoch: PlacementEpoch(1),
             handout: 1,
-            problem: Some("the disk is full".to_owned()),
+            attempt: Attempt::Failed("the disk is full".to_owned()),
         }),
         change(ClassEdit::WithdrawHandout(1)),
         change(ClassEdit::Collect(collection(2, HOUR_MS))),

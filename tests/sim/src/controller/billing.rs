@@ -3,7 +3,7 @@
 
 use nube_controller::reconcile::timetables;
 use nube_state::billing::{archive, budget, closing};
-use nube_state::identity::class::handout::{self, RecordHandout};
+use nube_state::identity::class::handout::{self, Attempt, RecordHandout};
 use nube_state::site::webhook::{self, RecordDelivery};
 use nube_state::{Command, codec};
 use rand::Rng;
@@ -33,10 +33,10 @@ impl World {
                 server: server.id,
                 epoch: server.epoch,
                 handout: handout.id,
-                problem: self
-                    .random
-                    .random_bool(0.3)
-                    .then(|| "the disk is full".to_owned()),
+                attempt: match self.random.random_bool(0.3) {
+                    true => Attempt::Failed("the disk is full".to_owned()),
+                    false => Attempt::Copied,
+                },
             }));
         }
         for delivery in webhook::due(state) {

@@ -130,6 +130,10 @@ fn handout(state: &State, handout: &Handout, seats: &[&Child]) -> v1::Handout {
             .map(|(name, server)| progress(state, handout, name, server));
         match progress.max() {
             Some(Progress::Delivered) => message.delivered += 1,
+            Some(Progress::Skipped(remark)) => {
+                message.delivered += 1;
+                add_problem(&mut message.problems, state, child, &remark);
+            }
             Some(Progress::Copying) => message.copying += 1,
             Some(Progress::Held(problem)) => {
                 add_problem(&mut message.problems, state, child, &problem)
@@ -144,6 +148,8 @@ fn handout(state: &State, handout: &Handout, seats: &[&Child]) -> v1::Handout {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Progress {
     Delivered,
+    /// The server had the path already, and has kept what was there.
+    Skipped(String),
     Copying,
     Held(String),
 }
@@ -152,9 +158,10 @@ fn progress(state: &State, handout: &Handout, name: &str, server: &Instance) -> 
     let runs =
         server.state == InstanceState::Running && !server.is_asleep() && !server.is_held_asleep();
     match handout::delivery(state, server, handout) {
-        Some(last) if last.failures == 0 => Progress::Delivered,
-        Some(last) if runs => Progress::Held(of_server(name, &last.problem)),
-        None if runs => Progress::Copying,
+        Some(last) if last.has_arrived() && last.problem.is_empty() => Progress::Delivered,
+        Some(last) if last.has_arrived() => Progress::Skipped(of_server(name, &last.problem)),
+        Some(last) if runs && last.failures > 0 => Progress::Held(of_server(name, &last.problem)),
+        _ if runs => Progress::Copying,
         _ => Progress::Held(of_server(name, "it arrives when the server next runs")),
     }
 }

@@ -1,4 +1,5 @@
 //! Files that a class hands out. The leader copies each to a student's server once it runs.
+//! A copy that may be a repeat overwrites nothing, because the student may have worked in its files.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +9,11 @@ use nube_types::retry::Backoff;
 use nube_types::{InstanceId, PlacementEpoch, ProjectId, TimestampMs};
 
 use super::{Class, Purpose};
+use crate::billing::account;
 use crate::cluster::node::bounded;
+use crate::cluster::problem;
 use crate::compute::instance::admission::{self, Action};
+use crate::identity::child;
 use crate::storage::{released, restore, upload};
 use crate::{Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource};
 
@@ -52,8 +56,26 @@ pub struct Delivery {
     /// The number of failures in a row, which is 0 once the files have arrived.
     #[n(2)]
     pub failures: u32,
+    /// The cause of the last failure, or a remark for the teacher once the files have arrived.
     #[n(3)]
     pub problem: String,
+    /// The server may have the files, although no copy is known to have succeeded.
+    #[n(4)]
+    pub is_unconfirmed: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Attempt {
+    /// The leader is about to send the files. It is refused if they may have been sent before.
+    #[n(0)]
+    Begun,
+    #[n(1)]
+    Copied,
+    /// The copy may have been a repeat, and the server has the handout's path already.
+    #[n(2)]
+    Skipped,
+    #[n(3)]
+    Failed(#[n(0)] String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -66,7 +88,30 @@ pub struct RecordHandout {
     #[n(2)]
     pub handout: u64,
     #[n(3)]
-    pub problem: Option<String>,
+    pub attempt: Attempt,
+}
+
+impl Delivery {
+    fn arrived(server: InstanceId, at: TimestampMs) -> Self {
+        Self {
+            server,
+            at,
+            failures: 0,
+            problem: String::new(),
+            is_unconfirmed: false,
+        }
+    }
+
+    fn unconfirmed(server: InstanceId, at: TimestampMs) -> Self {
+        Self {
+            is_unconfirmed: true,
+            ..Self::arrived(server, at)
+        }
+    }
+
+    pub fn has_arrived(&self) -> bool {
+        self.failures == 0 && !self.is_unconfirmed
+    }
 }
 
 impl Handout {
@@ -110,6 +155,11 @@ pub fn delivery<'a>(
     delivery.filter(|delivery| delivery.server == server.id)
 }
 
+/// Returns whether a copy to this server may be a repeat.
+pub fn may_have_arrived(state: &State, server: &Instance, handout: &Handout) -> bool {
+    delivery(state, server, handout).is_some_and(|last| last.is_unconfirmed || last.has_arrived())
+}
+
 /// Returns a server of the project, with the handout that it should get now.
 pub fn next(state: &State, project: ProjectId) -> Option<(&Instance, &Handout)> {
     let mut servers = super::servers(state, project).into_iter();
@@ -120,15 +170,14 @@ fn next_for<'a>(state: &'a State, server: &Instance) -> Option<&'a Handout> {
     let project = server.project;
     let is_due = |handout: &&Handout| match delivery(state, server, handout) {
         None => true,
-        Some(last) if last.failures == 0 => false,
+        Some(last) if last.failures == 0 => last.is_unconfirmed,
         Some(last) => {
             last.at < server.state_changed_at
                 || state.time.since_ms(last.at) >= RETRIES.pause_ms(last.failures - 1)
         }
     };
-    let has_arrived = |handout: &&Handout| {
-        delivery(state, server, handout).is_some_and(|last| last.failures == 0)
-    };
+    let has_arrived =
+        |handout: &&Handout| delivery(state, server, handout).is_some_and(Delivery::has_arrived);
     // A later handout waits for an earlier one at its path, whose retry would overwrite it.
     let is_first_at_its_place = |handout: &&Handout| {
         let mut earlier = of_student(state, project).take_while(|other| other.id != handout.id);
@@ -205,37 +254,93 @@ pub(super) fn withdraw(state: &mut State, mut class: Class, id: u64) {
     super::store(state, class);
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+/// Returns the command's server and handout, unless that delivery is over.
+fn pending<'a>(state: &'a State, command: &RecordHandout) -> Option<(&'a Instance, &'a Handout)> {
+    let server = state.instances.get(&command.server)?;
+    let handout =
+        of_student(state, server.project).find(|handout| handout.id == command.handout)?;
+    let has_arrived = delivery(state, server, handout).is_some_and(Delivery::has_arrived);
+    (server.epoch == command.epoch && !has_arrived).then_some((server, handout))
+}
+
 pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outcome, Refusal> {
-    let server = state.instances.get(&command.server);
-    let Some(server) = server.filter(|server| server.epoch == command.epoch) else {
+    let subject = pending(state, command);
+    let is_first =
+        subject.is_some_and(|(server, handout)| !may_have_arrived(state, server, handout));
+    if command.attempt == Attempt::Begun && !is_first {
+        return Err(Refusal::invalid(
+            "handout",
+            "its delivery has changed meanwhile",
+        ));
+    }
+    let Some((server, handout)) = subject else {
         return Ok(Outcome::Done);
+    };
+    let arrived = Delivery::arrived(server.id, state.time);
+    let last = delivery(state, server, handout).unwrap_or(&arrived).clone();
+    let delivery = match &command.attempt {
+        Attempt::Begun => Delivery {
+            is_unconfirmed: true,
+            ..last
+        },
+        Attempt::Copied => arrived,
+        Attempt::Skipped => Delivery {
+            problem: remark_on_skip(handout, &last),
+            ..arrived
+        },
+        Attempt::Failed(cause) => {
+            let is_since_start = last.at >= server.state_changed_at;
+            let earlier_failures = if is_since_start { last.failures } else { 0 };
+            Delivery {
+                at: state.time,
+                failures: earlier_failures.saturating_add(1),
+                problem: bounded(cause),
+                ..last
+            }
+        }
     };
     let project = server.project;
-    let Some(handout) = of_student(state, project).find(|handout| handout.id == command.handout)
-    else {
-        return Ok(Outcome::Done);
-    };
-    let last = delivery(state, server, handout);
-    if last.is_some_and(|last| last.failures == 0) {
-        return Ok(Outcome::Done);
+    let key = key(server, handout.id);
+    if command.attempt == Attempt::Skipped {
+        let student = account::project_name(state, project);
+        let name = format!("handout {} for {student}", handout.name);
+        let teacher = child::payer(state, project);
+        problem::record_incident(state, teacher, name, delivery.problem.clone());
     }
-    let since_start = last.filter(|last| last.at >= server.state_changed_at);
-    let earlier_failures = since_start.map_or(0, |last| last.failures);
-    let delivery = Delivery {
-        server: server.id,
-        at: state.time,
-        failures: command
-            .problem
-            .as_ref()
-            .map_or(0, |_| earlier_failures.saturating_add(1)),
-        problem: bounded(command.problem.as_deref().unwrap_or_default()),
-    };
-    let key = key(server, command.handout);
     super::update_coursework(state, project, |coursework| {
         coursework.deliveries.insert(key, delivery);
     });
     Ok(Outcome::Done)
+}
+
+fn remark_on_skip(handout: &Handout, last: &Delivery) -> String {
+    let mut remark = format!(
+        "{} exists already and may have answers, so it was left as it is; if it is old or \
+         incomplete, hand it out again with --replace",
+        handout.path().trim_end_matches('/')
+    );
+    if last.failures > 0 {
+        remark += &format!(" (an earlier attempt: {})", last.problem);
+    }
+    bounded(&remark)
+}
+
+/// Marks the handouts that the project's servers may have got in a history that the state lacks.
+pub(super) fn mark_pending_unconfirmed(state: &mut State, project: ProjectId) {
+    let mut marks = Vec::new();
+    for (_, server) in super::servers(state, project) {
+        for handout in of_student(state, project) {
+            if !may_have_arrived(state, server, handout) {
+                let mark = Delivery::unconfirmed(server.id, state.time);
+                marks.push((key(server, handout.id), mark));
+            }
+        }
+    }
+    if !marks.is_empty() {
+        super::update_coursework(state, project, |coursework| {
+            coursework.deliveries.extend(marks);
+        });
+    }
 }
 
 /// Makes a server that has got a new disk from its class's template get the handouts again.
@@ -267,12 +372,7 @@ pub(crate) fn note_restore(state: &mut State, instance: &Instance, backup: &crat
     if older.is_empty() && newer.is_empty() {
         return;
     }
-    let delivered = Delivery {
-        server: instance.id,
-        at: state.time,
-        failures: 0,
-        problem: String::new(),
-    };
+    let delivered = Delivery::arrived(instance.id, state.time);
     super::update_coursework(state, instance.project, |coursework| {
         coursework
             .deliveries

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nube_state::command::PowerAction;
 use nube_state::identity::class::ClassEdit;
-use nube_state::identity::class::handout::{self, Handout, RecordHandout};
+use nube_state::identity::class::handout::{self, Attempt, Handout, RecordHandout};
 use nube_state::storage::upload::NoteUpload;
 use nube_state::{Blob, Command};
 
@@ -48,13 +48,24 @@ impl Cloud {
         handout::next(self.state(), PROJECT).map(|(_, handout)| handout.id)
     }
 
-    pub(super) fn deliver(&mut self, problem: Option<&str>) {
-        self.done(Command::RecordHandout(RecordHandout {
+    fn attempt_command(&self, attempt: Attempt) -> Command {
+        Command::RecordHandout(RecordHandout {
             server: VM,
             epoch: self.instance(VM).epoch,
             handout: self.due_handout().expect("a handout is due"),
-            problem: problem.map(str::to_owned),
-        }));
+            attempt,
+        })
+    }
+
+    pub(super) fn deliver(&mut self, problem: Option<&str>) {
+        let attempt = problem.map_or(Attempt::Copied, |cause| Attempt::Failed(cause.to_owned()));
+        self.done(self.attempt_command(attempt));
+    }
+
+    /// Returns whether the handout that is due must not overwrite anything.
+    fn may_repeat(&self) -> bool {
+        let (server, due) = handout::next(self.state(), PROJECT).expect("a handout is due");
+        handout::may_have_arrived(self.state(), server, due)
     }
 }
 
@@ -107,4 +118,43 @@ fn a_class_cannot_hand_out_another_project_s_file() {
     cloud.done(fixture::upload(FILE, 2_048, true));
     cloud.refuses(change(ClassEdit::HandOut(sheet(1))), "has not uploaded it");
     cloud.hand_out(1);
+}
+
+#[test]
+fn a_copy_that_has_begun_once_overwrites_nothing_afterwards() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(Some("the guest agent does not answer"));
+    cloud.pass(1_000);
+    assert!(!cloud.may_repeat());
+
+    cloud.done(cloud.attempt_command(Attempt::Begun));
+    assert!(cloud.may_repeat());
+    cloud.refuses(cloud.attempt_command(Attempt::Begun), "has changed");
+    cloud.deliver(Some("the connection was lost"));
+    cloud.pass(2_000);
+    assert!(cloud.may_repeat());
+
+    cloud.done(cloud.attempt_command(Attempt::Skipped));
+    assert_eq!(cloud.due_handout(), None);
+    let problems = cloud.teacher_problems();
+    assert!(
+        problems.contains("/root/sheet exists already"),
+        "{problems}"
+    );
+}
+
+#[test]
+fn a_handout_that_was_pending_in_a_cluster_s_backup_overwrites_nothing() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(None);
+    cloud.hand_out(2);
+    cloud.restore_cluster();
+    cloud.hand_out(3);
+    for (id, may_repeat) in [(2, true), (3, false)] {
+        assert_eq!(cloud.due_handout(), Some(id));
+        assert_eq!(cloud.may_repeat(), may_repeat);
+        cloud.deliver(None);
+    }
 }

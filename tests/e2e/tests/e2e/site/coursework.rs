@@ -153,6 +153,35 @@ fn work_outlasts_a_reset_a_host_that_is_down_and_the_end() -> Result<()> {
 
 #[test]
 #[ignore = "suite identity"]
+fn a_restored_cluster_overwrites_no_answer() -> Result<()> {
+    let cloud = &containers(1)?;
+    let file = cloud.scratch().join("backup");
+    let secret = cloud.scratch().join("secret");
+    class::create(cloud, &["ada", "bob"], "--image micro-container")?;
+    ctl(cloud, "class sleep linux")?;
+    await_sleep(cloud, "ada", true)?;
+    await_sleep(cloud, "bob", true)?;
+    hand_out(cloud)?;
+    ctl(cloud, &format!("cluster backup {}", file.display()))?;
+    fs::copy(cloud.dir().join("controller-1/cluster.secret"), &secret)?;
+    ctl(cloud, "class start linux ada@example.com")?;
+    await_handout(cloud, "ada")?;
+    run(cloud, "ada", "echo 42 | tee work/task*")?;
+
+    cloud.restore(&file, &secret, true)?.ok()?;
+    cloud.start()?;
+    cloud.until("both have the handout", || {
+        ctl(cloud, "class start linux")?;
+        let status = cloud.json(&["class", "status", "linux"])?;
+        ensure!(status["handouts"][0]["delivered"] == 2, "{status}");
+        Ok(())
+    })?;
+    await_handout(cloud, "bob")?;
+    await_output(cloud, "ada", "cat work/task*", "42")
+}
+
+#[test]
+#[ignore = "suite identity"]
 fn a_server_sleeps_between_lessons_and_continues_in_the_next() -> Result<()> {
     let cloud = &containers(1)?;
     class::create(cloud, &["ada"], "--image micro-container")?;
