@@ -304,6 +304,7 @@ fn replace_disk(state: &mut State, mut instance: Instance, backup_remark: Option
         format!("data of {}", instance.name),
         cause,
     );
+    crate::identity::class::handout::note_rebuild(state, instance.id, instance.image);
     instance::store(state, instance);
     true
 }

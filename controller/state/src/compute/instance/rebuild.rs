@@ -81,7 +81,7 @@ pub(crate) fn rebuild_for(
         instance.user_data_sealed.clone_from(user_data);
     }
     let outcome = replace_disk(state, instance, command.image, requester)?;
-    crate::identity::class::handout::note_rebuild(state, command);
+    crate::identity::class::handout::note_rebuild(state, command.instance, command.image);
     Ok(outcome)
 }
 

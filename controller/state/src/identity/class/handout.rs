@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use nube_types::limits::{HANDOUT_BYTES_MAX, HANDOUTS_PER_CLASS_MAX};
 use nube_types::retry::Backoff;
-use nube_types::{InstanceId, PlacementEpoch, ProjectId, TimestampMs};
+use nube_types::{ImageId, InstanceId, OperationId, PlacementEpoch, ProjectId, TimestampMs};
 
 use super::{Class, Purpose};
 use crate::billing::account;
@@ -15,7 +15,9 @@ use crate::cluster::problem;
 use crate::compute::instance::admission::{self, Action};
 use crate::identity::child;
 use crate::storage::{released, restore, upload};
-use crate::{Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource};
+use crate::{
+    Backup, Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource,
+};
 
 /// A class remembers the places of this many withdrawn handouts.
 const WITHDRAWN_PATHS_MAX: usize = 100;
@@ -344,43 +346,53 @@ pub(super) fn mark_pending_unconfirmed(state: &mut State, project: ProjectId) {
 }
 
 /// Makes a server that has got a new disk from its class's template get the handouts again.
-pub(crate) fn note_rebuild(state: &mut State, rebuild: &crate::command::RebuildInstance) {
-    let seat =
-        crate::identity::child::get(state, rebuild.project).and_then(|child| child.seat.as_ref());
-    let is_in_lab = state
-        .instances
-        .get(&rebuild.instance)
-        .is_some_and(|server| server.member().is_some());
-    if seat.is_some_and(|seat| seat.image == rebuild.image || is_in_lab) {
-        state.coursework.update(&rebuild.project, |coursework| {
+pub(crate) fn note_rebuild(state: &mut State, id: InstanceId, image: ImageId) {
+    let Some(server) = state.instances.get(&id) else {
+        return;
+    };
+    let project = server.project;
+    let seat = child::get(state, project).and_then(|child| child.seat.as_ref());
+    if seat.is_some_and(|seat| seat.image == image || server.member().is_some()) {
+        state.coursework.update(&project, |coursework| {
             coursework
                 .deliveries
-                .retain(|_, delivery| delivery.server != rebuild.instance);
+                .retain(|_, delivery| delivery.server != id);
         });
     }
 }
 
-/// Keeps the handouts from before a restored backup from replacing the student's work in it. An undo
-/// gets no later ones either, because those belong to the work that is undone.
-pub(crate) fn note_restore(state: &mut State, instance: &Instance, backup: &crate::Backup) {
-    if super::name_of(state, instance).is_none() {
+/// Makes a restored server get the handouts that its backup lacks, without replacing the student's work.
+/// An undo gets none, because the later ones belong to the work that is undone.
+pub(crate) fn note_restore(
+    state: &mut State,
+    server: &Instance,
+    backup: &Backup,
+    is_after_loss: bool,
+) {
+    if super::name_of(state, server).is_none() || of_student(state, server.project).next().is_none()
+    {
         return;
     }
-    let (older, newer): (Vec<_>, Vec<_>) = of_student(state, instance.project)
-        .map(|handout| (handout.id, handout.created_at))
-        .partition(|(_, created_at)| backup.is_of_class || *created_at < backup.created_at);
-    if older.is_empty() && newer.is_empty() {
-        return;
-    }
-    let delivered = Delivery::arrived(instance.id, state.time);
-    super::update_coursework(state, instance.project, |coursework| {
+    let is_undo = !is_after_loss && super::reset::has_replaced(state, backup);
+    // A backup is dated by its end, and may lack what has arrived since its beginning.
+    let operation = state.operations.get(&OperationId(backup.id.0));
+    let begun_at = operation.map_or(backup.created_at, |operation| operation.created_at);
+    let after_restore = |handout: &Handout| {
+        let last = delivery(state, server, handout);
+        let in_backup = last.filter(|last| last.has_arrived() && last.at < begun_at);
+        let restored = match in_backup {
+            Some(last) => last.clone(),
+            None if is_undo => Delivery::arrived(server.id, state.time),
+            None if handout.created_at > backup.created_at => return None,
+            None => Delivery::unconfirmed(server.id, state.time),
+        };
+        Some((key(server, handout.id), restored))
+    };
+    let deliveries = Vec::from_iter(of_student(state, server.project).filter_map(after_restore));
+    super::update_coursework(state, server.project, |coursework| {
         coursework
             .deliveries
-            .retain(|_, delivery| delivery.server != instance.id);
-        coursework.deliveries.extend(
-            older
-                .iter()
-                .map(|(id, _)| (key(instance, *id), delivered.clone())),
-        );
+            .retain(|_, delivery| delivery.server != server.id);
+        coursework.deliveries.extend(deliveries);
     });
 }

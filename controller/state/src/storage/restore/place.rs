@@ -159,10 +159,13 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
             }
         }
         if let Some(backup) = plan.root_backup() {
-            handout::note_restore(state, plan.instance, backup);
+            let is_after_loss = plan.is_recovery || plan.fills_missing;
+            handout::note_restore(state, plan.instance, backup, is_after_loss);
             if collection::is_being_collected(state, plan.instance) {
                 collection::mark_collected(state, plan.instance, backup.id);
             }
+        } else if plan.root.fill == Fill::Image {
+            handout::note_rebuild(state, plan.instance.id, plan.image());
         }
         reset::restore_cables(state, operation)?;
         state.notes.push(note(&plan));

@@ -8,11 +8,11 @@ use nube_state::identity::class::handout::{self, Attempt, Handout, RecordHandout
 use nube_state::storage::upload::NoteUpload;
 use nube_state::{Blob, Command};
 
-use super::{change, term};
+use super::{change, collect, term};
 use crate::fixture::class::TEACHER;
 use crate::fixture::{self, PROJECT, at_ms};
-use crate::storage::restore::VM;
 use crate::storage::restore::cloud::Cloud;
+use crate::storage::restore::{HOME, SPARE, VM};
 
 /// The byte of which the archive's checksum consists.
 pub const FILE: u8 = 183;
@@ -157,4 +157,40 @@ fn a_handout_that_was_pending_in_a_cluster_s_backup_overwrites_nothing() {
         assert_eq!(cloud.may_repeat(), may_repeat);
         cloud.deliver(None);
     }
+}
+
+#[test]
+fn a_recovered_server_gets_the_handouts_that_its_backup_lacks() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(None);
+    cloud.hand_out(2);
+    cloud.pass(1_000);
+    cloud.done(collect(1, 0));
+    cloud.report_sleep(true);
+    cloud.finish_backup();
+    cloud.lead(1_000);
+    cloud.report_sleep(false);
+    cloud.deliver(None);
+    cloud.silence(HOME);
+    cloud.hand_out(3);
+
+    cloud.recover(HOME, false);
+    cloud.finish_restore(VM, SPARE);
+    for (id, may_repeat) in [(2, true), (3, false)] {
+        assert_eq!(cloud.due_handout(), Some(id));
+        assert_eq!(cloud.may_repeat(), may_repeat);
+        cloud.deliver(None);
+    }
+}
+
+#[test]
+fn a_server_that_is_recovered_from_its_template_gets_its_handouts_again() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(None);
+    cloud.silence(HOME);
+    cloud.recover(HOME, true);
+    cloud.finish_restore(VM, SPARE);
+    assert_eq!(cloud.due_handout(), Some(1));
 }
