@@ -294,6 +294,7 @@ impl ClassService for Service {
                 folder: folder(&change.folder),
                 deadline: TimestampMs(change.deadline_ms),
                 has_begun: false,
+                late_since: None,
             };
             Ok(change_of(class, ClassEdit::Collect(collection)))
         };

@@ -398,6 +398,7 @@ pub(crate) fn review_restore(state: &mut State) {
         for project in class.students(state) {
             handout::mark_pending_unconfirmed(state, project);
         }
+        collection::review_restore(state, &class);
     }
 }
 
@@ -407,6 +408,7 @@ pub(crate) fn note_adoption(state: &mut State, id: InstanceId) {
         return;
     };
     handout::mark_pending_unconfirmed(state, server.project);
+    collection::reopen(state, &server);
 }
 
 /// Drops what belongs to a deleted child, and the class with its last child.

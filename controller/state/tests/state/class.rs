@@ -56,6 +56,7 @@ fn collection(id: u64, deadline_ms: u64) -> Collection {
         folder: "/srv/work".to_owned(),
         deadline: at_ms(deadline_ms),
         has_begun: false,
+        late_since: None,
     }
 }
 

@@ -117,6 +117,7 @@ fn change(random: &mut StdRng, state: &State, student: &Child, fresh: &str) -> O
             folder,
             deadline: soon(random, state),
             has_begun: false,
+            late_since: None,
         }),
         8 => ClassEdit::DeleteCollection(class?.collections.first()?.id),
         _ => {

@@ -24,8 +24,6 @@ use crate::wire::status;
 use crate::wire::stream::BoxStream;
 
 const RESULTS_FILE: &str = "RESULTS.txt";
-/// A backup that is finished this long after the deadline is marked in the results.
-const LATE_MS: u64 = 15 * 60_000;
 const NOTES_PER_STUDENT_MAX: usize = 100;
 
 /// One server of a student.
@@ -242,9 +240,9 @@ impl Job {
             plural(copied.files, "file"),
             bytes(copied.bytes)
         )];
-        if backup.created_at.since_ms(self.collection.deadline) > LATE_MS {
+        if self.collection.is_late(backup.created_at) {
             notes.push(format!(
-                "backed up only at {}, so it may have later changes",
+                "late: backed up only at {}, so it may have later changes",
                 time(backup.created_at.0)
             ));
         }

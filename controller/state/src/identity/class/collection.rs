@@ -19,13 +19,20 @@ use crate::cluster::{operation, problem, trust};
 use crate::compute::instance::sleep::hold;
 use crate::compute::lab;
 use crate::storage::backup::{self, protection};
+use crate::storage::loss::OwnDisk;
+use crate::table::Record;
 use crate::{Instance, Outcome, Refusal, State, resource};
 
+/// A backup that is finished this long after the deadline is late.
+const LATE_MS: u64 = 15 * 60_000;
 const RETRY_MS: u64 = 10_000;
 /// A server whose host answers is released after this time, even if no backup has succeeded.
 const RETRY_WINDOW_MS: u64 = 10 * 60_000;
 /// A collection waits this long for a host that is down.
 const HOST_WAIT_MS: u64 = 24 * 3_600_000;
+/// A collection that begins this long after its deadline, as after an outage of the controllers, is late.
+const BEGIN_DELAY_MS_MAX: u64 = 60_000;
+const DISK_MISSING: &str = "the server's disk was missing on its host";
 /// A deadline that lies further ahead is taken for a mistyped year.
 const AHEAD_MS_MAX: u64 = 366 * 86_400_000;
 
@@ -44,6 +51,10 @@ pub struct Collection {
     /// The state machine sets this, and ignores it in a command.
     #[n(4)]
     pub has_begun: bool,
+    /// The servers may have run between the deadline and this time, so each backup from then on is
+    /// late. The state machine sets this too.
+    #[n(5)]
+    pub late_since: Option<TimestampMs>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -65,7 +76,23 @@ pub enum Submission {
     Missing(#[n(0)] String),
 }
 
+impl Submission {
+    fn waiting_since(now: TimestampMs) -> Self {
+        Self::Waiting {
+            since: now,
+            retry_at: now,
+            problem: String::new(),
+        }
+    }
+}
+
 impl Collection {
+    /// Returns whether a backup of this time may have changes from after the deadline.
+    pub fn is_late(&self, saved_at: TimestampMs) -> bool {
+        saved_at.since_ms(self.deadline) > LATE_MS
+            || self.late_since.is_some_and(|since| saved_at >= since)
+    }
+
     /// Returns a project's result for each server, by its name in the lab. There is none if the project
     /// was not in the class at the deadline.
     pub fn submissions<'a>(
@@ -151,6 +178,7 @@ pub(super) fn add(
     class.collections.push(Collection {
         deadline: collection.deadline.max(state.time),
         has_begun: false,
+        late_since: None,
         ..collection.clone()
     });
     begin_due(state, class);
@@ -175,6 +203,9 @@ fn begin_due(state: &mut State, mut class: Class) {
     for collection in &mut class.collections {
         if !collection.has_begun && collection.deadline <= now {
             collection.has_begun = true;
+            if now.since_ms(collection.deadline) > BEGIN_DELAY_MS_MAX {
+                collection.late_since.get_or_insert(now);
+            }
             due.push(collection.id);
         }
     }
@@ -183,11 +214,7 @@ fn begin_due(state: &mut State, mut class: Class) {
     if due.is_empty() {
         return;
     }
-    let waiting = Submission::Waiting {
-        since: now,
-        retry_at: now,
-        problem: String::new(),
-    };
+    let waiting = Submission::waiting_since(now);
     for project in students {
         let names = expected_servers(state, project);
         let to_hold = super::servers(state, project)
@@ -210,6 +237,68 @@ fn begin_due(state: &mut State, mut class: Class) {
             hold::begin(state, server);
         }
         attempt(state, project);
+    }
+}
+
+/// Marks the class's collections with these ids as late from now on.
+fn mark_late(state: &mut State, class: &Class, ids: &[u64]) {
+    let now = state.time;
+    state.classes.update(&class.key(), |class| {
+        for collection in &mut class.collections {
+            if ids.contains(&collection.id) {
+                collection.late_since.get_or_insert(now);
+            }
+        }
+    });
+}
+
+/// Marks the collections that a restored cluster makes again, after their servers were released.
+pub(super) fn review_restore(state: &mut State, class: &Class) {
+    let students = class.students(state);
+    let is_unfinished = |collection: &&Collection| {
+        let mut submissions = students
+            .iter()
+            .flat_map(|project| collection.submissions(state, *project));
+        !collection.has_begun
+            || submissions.any(|(_, submission)| matches!(submission, Submission::Waiting { .. }))
+    };
+    let due = class
+        .collections
+        .iter()
+        .filter(|collection| collection.deadline <= state.time);
+    let ids = Vec::from_iter(due.filter(is_unfinished).map(|collection| collection.id));
+    mark_late(state, class, &ids);
+}
+
+/// Collects an adopted server's work after all, where it was given up because the state had lost track
+/// of its disk.
+pub(super) fn reopen(state: &mut State, server: &Instance) {
+    let project = server.project;
+    let class = super::of_child(state, project).cloned();
+    let name = super::name_of(state, server).map(str::to_owned);
+    let Some((class, name)) = class.zip(name) else {
+        return;
+    };
+    let was_given_up = |collection: &&Collection| {
+        let key = (collection.id, name.clone());
+        let coursework = state.coursework.get(&project);
+        match coursework.and_then(|coursework| coursework.submissions.get(&key)) {
+            Some(Submission::Missing(cause)) => {
+                cause == DISK_MISSING || collection.late_since.is_some()
+            }
+            _ => false,
+        }
+    };
+    let given_up = class.collections.iter().filter(was_given_up);
+    let ids = Vec::from_iter(given_up.map(|collection| collection.id));
+    mark_late(state, &class, &ids);
+    let waiting = Submission::waiting_since(state.time);
+    for id in ids {
+        super::update_coursework(state, project, |coursework| {
+            coursework
+                .submissions
+                .insert((id, name.clone()), waiting.clone());
+        });
     }
 }
 
@@ -272,6 +361,9 @@ fn attempt_server(state: &mut State, project: ProjectId, name: &str) {
     // A disk that has not been used since its restore cannot be backed up, and need not be.
     if let Some(backup) = server.pending_backup() {
         return mark_collected(state, &server, backup);
+    }
+    if server.own_disk == Some(OwnDisk::Missing) {
+        return give_up(state, project, name, DISK_MISSING);
     }
     if !super::reset::has_data(state, &server) {
         return give_up(

@@ -1,19 +1,20 @@
 //! Collections: the deadline, what holds a server, and what a student cannot prevent.
 
-use nube_state::command::PowerAction;
+use nube_state::command::{AdoptInstance, PowerAction};
 use nube_state::identity::child::UpdateChild;
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::class::collection::Submission;
-use nube_state::identity::class::{ClassEdit, Coursework};
+use nube_state::identity::class::{self, ClassEdit, Coursework};
 use nube_state::storage::backup::Origin;
 use nube_state::storage::backup::job::Files;
 use nube_state::{Command, Quota};
+use nube_types::BackupId;
 
 use super::{DAY_MS, HOUR_MS, change, collect, collection, term};
 use crate::fixture::class::{QUOTA, limits};
 use crate::fixture::{self, PROJECT, at_ms};
 use crate::storage::restore::cloud::Cloud;
-use crate::storage::restore::{HOME, MINUTE_MS, VM};
+use crate::storage::restore::{HOME, MINUTE_MS, SPARE, VM, loss};
 
 fn submission(cloud: &Cloud) -> Option<&Submission> {
     let Coursework { submissions, .. } = cloud.state().coursework.get(&PROJECT)?;
@@ -167,4 +168,48 @@ fn a_folder_must_be_a_whole_plain_path() {
     }
     cloud.refuses(collect(1, 400 * DAY_MS), "a year ahead");
     cloud.done(collect(1, HOUR_MS));
+}
+
+fn is_late(cloud: &Cloud, backup: BackupId) -> bool {
+    let class = class::of_child(cloud.state(), PROJECT).expect("a class");
+    class.collections[0].is_late(cloud.backup(backup).created_at)
+}
+
+#[test]
+fn a_deadline_before_the_restore_of_the_cluster_is_collected_late() {
+    for (restored_after_ms, expected) in [(1_000, false), (3_000, true)] {
+        let mut cloud = term();
+        cloud.done(collect(1, 2_000));
+        cloud.restore_cluster();
+        cloud.lead(restored_after_ms);
+        cloud.lead(2_000);
+        let backup = cloud.finish_backup();
+        assert_eq!(is_late(&cloud, backup), expected);
+    }
+}
+
+#[test]
+fn a_disk_that_is_found_on_another_host_is_collected_after_its_adoption() {
+    let mut cloud = term();
+    loss::report(&mut cloud, Origin::Instance(VM), false);
+    cloud.done(collect(1, 0));
+    assert!(cloud.teacher_problems().contains("missing on its host"));
+
+    let server = cloud.instance(VM).clone();
+    cloud.done(Command::AdoptInstance(Box::new(AdoptInstance {
+        node: SPARE,
+        id: VM,
+        epoch: server.epoch,
+        image: server.image,
+        disk: server.disk,
+        is_running: true,
+        volumes: Vec::new(),
+        new: None,
+    })));
+    assert!(is_waiting(&cloud));
+    cloud.settle();
+    cloud.lead(1_000);
+    let backup = cloud.finish_backup();
+    assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
+    assert!(is_late(&cloud, backup));
 }
