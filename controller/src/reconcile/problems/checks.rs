@@ -58,7 +58,8 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
         }
     }
     let deleted = data::deleted_file_findings(state, |node| context.agents.health(node).problems);
-    for (project, finding) in data::project_findings(state).chain(deleted) {
+    let missing = data::project_findings(state).chain(data::parent_findings(state));
+    for (project, finding) in missing.chain(deleted) {
         findings.entry(Some(project)).or_default().push(finding);
     }
     for claim in failing_names(state) {

@@ -5,6 +5,7 @@ use nube_proto::v1::HostProblem;
 use nube_state::billing::account::project_name;
 use nube_state::cluster::problem::{Finding, Severity};
 use nube_state::storage::backup::{Origin, protection};
+use nube_state::storage::restore::recovery;
 use nube_state::storage::{loss, stray};
 use nube_state::{DesiredState, HostFailurePolicy, Instance, State};
 use nube_types::{NodeId, ProjectId};
@@ -91,6 +92,22 @@ pub fn project_findings(state: &State) -> impl Iterator<Item = (ProjectId, Findi
             commands: Vec::new(),
         };
         Some((project, finding))
+    })
+}
+
+/// Returns a finding for the parent of each child whose server has lost a disk.
+pub fn parent_findings(state: &State) -> impl Iterator<Item = (ProjectId, Finding)> {
+    recovery::lost_in_children(state).map(move |(parent, instance)| {
+        let child = project_name(state, instance.project);
+        let finding = Finding {
+            name: format!("server {child}/{}", instance.name),
+            severity: Severity::Failure,
+            cause: "it was lost with its host, or a disk of it is missing there".to_owned(),
+            affected: String::new(),
+            next_step: format!("see `cloudctl why {}` in that project", instance.name),
+            commands: Vec::new(),
+        };
+        (parent, finding)
     })
 }
 

@@ -11,10 +11,12 @@ use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{PROBLEM_BEGINS_MS, PROBLEM_ENDS_MS, PROBLEM_RELAPSE_MS, PROBLEMS_MAX};
-use nube_types::{ProjectId, TimestampMs};
+use nube_types::{Name, ProjectId, TimestampMs};
 
+use crate::billing::account;
 use crate::cluster::node::bounded;
 use crate::cluster::version;
+use crate::identity::child;
 use crate::site::mail::{self, Topic};
 use crate::site::webhook::{self, Notice};
 use crate::table::Record;
@@ -243,6 +245,27 @@ fn record(state: &mut State, audience: Audience, finding: Finding) {
 /// Tells a project of something that has happened to it, in its next bulletin.
 pub(crate) fn record_incident(state: &mut State, project: ProjectId, name: String, cause: String) {
     record_incident_for(state, Some(project), name, cause);
+}
+
+/// Tells a project that a disk has lost data, as `TOPIC of DISK`. The parent of a child is told too,
+/// because a teacher must know what the students have lost.
+pub(crate) fn record_loss(
+    state: &mut State,
+    project: ProjectId,
+    topic: &str,
+    disk: &Name,
+    cause: String,
+) {
+    if version::current(state) >= version::V4
+        && let Some(parent) = child::parent_of(state, project)
+    {
+        let name = format!(
+            "{topic} of {}/{disk}",
+            account::project_name(state, project)
+        );
+        record_incident(state, parent, name, cause.clone());
+    }
+    record_incident(state, project, format!("{topic} of {disk}"), cause);
 }
 
 /// Like [`record_incident`], for any audience.

@@ -298,12 +298,7 @@ fn replace_disk(state: &mut State, mut instance: Instance, backup_remark: Option
         "its disk was missing on its host, so it gets a new one, as its policy demands{}",
         backup_remark.unwrap_or_default()
     );
-    problem::record_incident(
-        state,
-        instance.project,
-        format!("data of {}", instance.name),
-        cause,
-    );
+    problem::record_loss(state, instance.project, "data", &instance.name, cause);
     crate::identity::class::handout::note_rebuild(state, instance.id, instance.image);
     instance::store(state, instance);
     true

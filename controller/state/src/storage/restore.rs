@@ -409,7 +409,6 @@ pub(crate) fn report_recovery(state: &mut State, operation: &Operation) {
         Some(backup) => format!("its backup of {}", nube_billing::rfc3339(backup.created_at)),
         None => "its image, or with the disks that it still had".to_owned(),
     };
-    let name = format!("restore of {}", operation.name);
     let mut cause = match job.is_recovery {
         true => format!("its host was lost, so it was restored on another from {source}"),
         false => format!("a disk was missing on its host, so it was restored from {source}"),
@@ -424,7 +423,7 @@ pub(crate) fn report_recovery(state: &mut State, operation: &Operation) {
             problem::record_incident_for(state, None, name, cause.clone());
         }
     }
-    problem::record_incident(state, operation.project, name, cause);
+    problem::record_loss(state, operation.project, "restore", &operation.name, cause);
     if let Some(backup) = job.backup {
         crate::identity::class::reset::note_recovery(state, operation, backup);
     }

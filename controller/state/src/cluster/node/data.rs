@@ -237,5 +237,5 @@ fn report_rollback(state: &mut State, disk: Origin, marked_at: Option<TimestampM
     state
         .notes
         .push(note.in_project(project).detail(cause.clone()));
-    problem::record_incident(state, project, format!("data of {name}"), cause);
+    problem::record_loss(state, project, "data", &name, cause);
 }

@@ -243,12 +243,7 @@ fn report_lost_volume(state: &mut State, volume: &Volume, instance: &Instance) {
             "its data is lost and has no backup, so `{}` was restored without it",
             instance.name
         );
-        problem::record_incident(
-            state,
-            volume.project,
-            format!("data of {}", volume.name),
-            cause,
-        );
+        problem::record_loss(state, volume.project, "data", &volume.name, cause);
     }
 }
 

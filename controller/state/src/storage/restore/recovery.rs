@@ -4,7 +4,7 @@
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::limits::{RESTORE_DELAY_DEFAULT_S, RESTORE_DELAY_S};
-use nube_types::{InstanceId, NodeId, OperationId, PlacementEpoch};
+use nube_types::{InstanceId, NodeId, OperationId, PlacementEpoch, ProjectId};
 
 use super::plan::{self, Plan};
 use super::{RestoreJob, check_host};
@@ -18,6 +18,7 @@ use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
+use crate::identity::child;
 use crate::storage::backup::{Backup, Origin};
 use crate::storage::loss::{self, OwnDisk};
 use crate::storage::volume::{self, Volume};
@@ -144,6 +145,16 @@ pub fn is_lost(state: &State, instance: &Instance) -> bool {
     let expired = instance.failover.and_then(|failover| failover.expired);
     let has_expired = fence.is_some() && fence == expired;
     has_expired || (instance.keeps_disks() && trust::is_stranded(state, instance))
+}
+
+/// Returns the instances of children that are lost or lack a disk, each with the child's parent.
+pub fn lost_in_children(state: &State) -> impl Iterator<Item = (ProjectId, &Instance)> {
+    state.instances.iter().filter_map(move |instance| {
+        let parent = child::parent_of(state, instance.project)?;
+        let awaits_restore = instance.desired != DesiredState::Deleted
+            && (is_lost(state, instance) || loss::lacks_disk(state, instance));
+        awaits_restore.then_some((parent, instance))
+    })
 }
 
 /// Returns the delay of an instance that should be restored if its host stays silent for so long.
@@ -350,12 +361,7 @@ fn report_lone_volume(state: &mut State, volume: &Volume, backup: Option<&Backup
         ),
         None => "its data is lost, and has no backup".to_owned(),
     };
-    problem::record_incident(
-        state,
-        volume.project,
-        format!("data of {}", volume.name),
-        cause,
-    );
+    problem::record_loss(state, volume.project, "data", &volume.name, cause);
 }
 
 pub(crate) fn note_recover(state: &State, command: &RecoverNode) -> Note {

@@ -3,11 +3,13 @@
 use nube_state::command::PowerAction;
 use nube_state::identity::class::collection::Submission;
 use nube_state::identity::class::reset::{self, Replacement};
+use nube_state::storage::restore::recovery;
 use nube_state::{Command, HostFailurePolicy};
 use nube_types::BackupId;
 use nube_types::ability::Abilities;
 
 use super::{DAY_MS, term};
+use crate::fixture::class::TEACHER;
 use crate::fixture::{self, IMAGE, PROJECT};
 use crate::storage::restore::cloud::Cloud;
 use crate::storage::restore::{HOME, SPARE, VM, loss};
@@ -223,4 +225,22 @@ fn the_teacher_learns_of_a_recovery_that_brings_back_a_replaced_disk() {
     cloud.finish_restore(VM, SPARE);
     let problems = cloud.teacher_problems();
     assert!(problems.contains("from before its reset"), "{problems}");
+}
+
+#[test]
+fn the_teacher_learns_of_a_lost_server_and_of_its_restore() {
+    let lost = |cloud: &Cloud| {
+        let servers = recovery::lost_in_children(cloud.state());
+        Vec::from_iter(servers.map(|(parent, server)| (parent, server.id)))
+    };
+    let mut cloud = term();
+    cloud.back_up(Origin::Instance(VM));
+    cloud.silence(HOME);
+    cloud.recover(HOME, false);
+    assert_eq!(lost(&cloud), [(TEACHER, VM)]);
+
+    cloud.finish_restore(VM, SPARE);
+    assert!(lost(&cloud).is_empty());
+    let problems = cloud.teacher_problems();
+    assert!(problems.contains("from its backup of"), "{problems}");
 }
