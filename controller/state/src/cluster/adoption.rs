@@ -1,6 +1,8 @@
 //! Settles what hosts have and the state does not place on them, as after a restore. An adoption
 //! makes the state follow the host, and deletes nothing. Only a discard deletes data.
 
+mod guest;
+
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::ability::Ability;
@@ -14,7 +16,7 @@ use crate::cluster::operation::moves;
 use crate::cluster::{node, trust, version};
 use crate::command::{CreateVolume, LaunchInstances};
 use crate::compute::eviction::Eviction;
-use crate::compute::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::compute::instance::{self, DesiredState, Instance};
 use crate::network::network;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
@@ -203,23 +205,20 @@ pub(crate) fn adopt_instance(
             instance.own_disk = has_own_disk.then_some(OwnDisk::Made);
             inspect_former_host(state, former_node);
         }
-        if has_moved || command.new.is_some() {
+        let is_found = has_moved || command.new.is_some();
+        if is_found {
             if command.is_running && !instance.holds_room() {
                 crate::compute::room::grant::seize(state, &mut instance);
             }
-            follow_power(state, instance, should_run);
+            guest::follow_power(state, instance, should_run);
         } else {
             instance::store(state, instance);
         }
         if has_moved {
             bring_volumes(state, command)?;
         }
-        if tracks_copies && should_run {
-            // A volume that was missing on the former host has kept the instance from starting.
-            let adopted = resource::get::<Instance>(state, &id)?.clone();
-            if has_moved && adopted.desired == DesiredState::Stopped {
-                follow_power(state, adopted, true);
-            }
+        if tracks_copies && is_found && should_run {
+            guest::avoid_stop(state, command)?;
         }
         crate::identity::class::note_adoption(state, id);
         node::review(state, node);
@@ -312,19 +311,6 @@ fn restore_mac(state: &mut State, instance: &mut Instance, mac: [u8; 6]) {
     if network::mac(counter) == mac && is_unused {
         instance.mac = mac;
         state.mac_count = state.mac_count.max(counter);
-    }
-}
-
-/// Keeps the guest running or stopped as it is, unless a spending limit stops it.
-fn follow_power(state: &mut State, mut instance: Instance, is_running: bool) {
-    instance.desired = DesiredState::Stopped;
-    instance.state = InstanceState::Stopped;
-    instance.stage = InstanceStage::None;
-    instance.force = false;
-    instance.reason.clear();
-    if !is_running || instance::power::start(state, instance.clone()).is_err() {
-        instance.state = InstanceState::Stopping;
-        instance::store(state, instance);
     }
 }
 

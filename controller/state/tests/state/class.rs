@@ -2,6 +2,7 @@
 //! are checked after each entry.
 
 mod access;
+mod adoption;
 mod collection;
 mod exam;
 mod handout;

@@ -146,7 +146,7 @@ pub(crate) fn stop_unless_lost(state: &mut State, instance: Instance, reason: Re
     }
 }
 
-fn limit_reason(state: &State, project: ProjectId) -> Reason<'static> {
+pub(crate) fn limit_reason(state: &State, project: ProjectId) -> Reason<'static> {
     if suspension::reason(state, project).is_some() {
         Reason::Suspended
     } else if child::get(state, project).is_some_and(Child::has_ended) {
