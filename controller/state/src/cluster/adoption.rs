@@ -17,6 +17,7 @@ use crate::cluster::{node, trust, version};
 use crate::command::{CreateVolume, LaunchInstances};
 use crate::compute::eviction::Eviction;
 use crate::compute::instance::{self, DesiredState, Instance};
+use crate::identity::class::{self, reset};
 use crate::network::network;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
@@ -199,6 +200,7 @@ pub(crate) fn adopt_instance(
         }
         let mut should_run = command.is_running;
         if tracks_copies && has_moved {
+            reset::check_none_pending(state, &instance)?;
             should_run |= std::mem::take(&mut instance.ran_until_loss);
             instance.restored = None;
             let has_own_disk = volume::root_of(state, id).is_none();
@@ -220,7 +222,7 @@ pub(crate) fn adopt_instance(
         if tracks_copies && is_found && should_run {
             guest::avoid_stop(state, command)?;
         }
-        crate::identity::class::note_adoption(state, id);
+        class::note_adoption(state, id);
         node::review(state, node);
         Ok(Outcome::Made(id.0))
     })
@@ -357,6 +359,10 @@ fn place(state: &mut State, volume: &mut Volume, node: NodeId) {
     volume::assign(state, volume, node);
     volume.is_filled = true;
     volume.source = None;
+    // The host would take its copy for outdated, because a refill was meant for another one.
+    if version::current(state) >= version::V4 {
+        volume.refill = None;
+    }
 }
 
 pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<Outcome, Refusal> {

@@ -18,9 +18,10 @@ use crate::identity::class::Requester;
 use crate::outcome::{Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
+use crate::storage::backup::Origin;
 use crate::storage::image::{DiskFormat, Image};
 use crate::storage::restore;
-use crate::storage::{kept, loss, volume};
+use crate::storage::{kept, loss, stray, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RebuildInstance {
@@ -106,6 +107,10 @@ pub(crate) fn replace_disk(
     }
     admission::check(state, &instance, Action::Rebuild)?;
     let root_volume = volume::root_of(state, instance.id).cloned();
+    stray::check_none(state, Origin::Instance(instance.id))?;
+    if let Some(root) = &root_volume {
+        stray::check_none(state, Origin::Volume(root.id))?;
+    }
     if version::current(state) < version::V3 {
         volume::attach::check_own_disk(state, &instance)?;
     } else if root_volume.is_some() {

@@ -126,6 +126,21 @@ pub fn is_under_way(state: &State, project: ProjectId) -> bool {
         })
 }
 
+/// Refuses while a reset or an undo is about to replace the server's disk. It would replace an
+/// adopted disk, of which it has no backup.
+pub(crate) fn check_none_pending(state: &State, server: &Instance) -> Result<(), Refusal> {
+    let is_saving = matches!(
+        super::running_backup(state, server),
+        Some(Purpose::Reset(..))
+    );
+    let undo = restore::of_instance(state, server.id).and_then(awaited_backup);
+    if !is_saving && undo.is_none() {
+        return Ok(());
+    }
+    let why = "is being reset by its class; run `cloudctl cluster differences` again afterwards";
+    Err(Refusal::conflict(Kind::Instance, &server.name, why))
+}
+
 /// Returns whether the server's root disk may hold anything that a student has written.
 pub(super) fn has_data(state: &State, server: &Instance) -> bool {
     // An older agent does not report which disks it has. An upgraded one has reported them all

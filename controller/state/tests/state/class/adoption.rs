@@ -1,13 +1,15 @@
 //! A student's server that has moved to [`SPARE`] since the cluster's backup.
 
-use nube_state::command::AdoptInstance;
+use nube_state::command::{AdoptInstance, InspectNode};
 use nube_state::compute::instance::sleep::Request;
 use nube_state::storage::backup::Origin;
+use nube_state::storage::displaced::Copies;
 use nube_state::{Command, DesiredState};
 use nube_types::PlacementEpoch;
 
+use super::reset::to_template;
 use super::{HOUR_MS, set_hours, term};
-use crate::fixture::IMAGE;
+use crate::fixture::{self, IMAGE};
 use crate::storage::restore::cloud::Cloud;
 use crate::storage::restore::{SPARE, VM, loss};
 
@@ -44,4 +46,54 @@ fn a_guest_that_is_adopted_between_lessons_is_put_to_sleep() {
         assert_eq!(is_asked, is_running);
         assert!(!server.is_metered(cloud.state()));
     }
+}
+
+/// Has [`SPARE`] inspected, which finds a stray copy of the server's disk.
+fn find_stray(cloud: &mut Cloud) {
+    let nodes = &mut cloud.cluster.state.nodes;
+    assert!(nodes.update(&SPARE, |host| host.awaits_inspection = true));
+    let copies = Copies {
+        strays: vec![DISK],
+        as_of: cloud.state().index,
+        ..Copies::default()
+    };
+    cloud.done(Command::InspectNode(InspectNode {
+        node: SPARE,
+        found: Vec::new(),
+        copies: Some(copies),
+    }));
+}
+
+#[test]
+fn no_disk_is_replaced_until_its_stray_copy_is_settled() {
+    for is_at_home_too in [false, true] {
+        let mut cloud = term();
+        loss::report(&mut cloud, DISK, is_at_home_too);
+        find_stray(&mut cloud);
+        for command in [to_template(), fixture::settings::rebuild(VM, IMAGE, None)] {
+            cloud.refuses(command, "has a copy on another host");
+        }
+        cloud.done(adopt(&cloud, true));
+        cloud.settle();
+        cloud.done(to_template());
+        assert!(cloud.running_backup().is_some());
+    }
+}
+
+#[test]
+fn a_reset_from_before_the_copy_was_found_does_not_touch_the_adopted_disk() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(None);
+    cloud.done(to_template());
+    cloud.refuses(adopt(&cloud, true), "is being reset");
+
+    cloud.finish_backup();
+    cloud.settle();
+    assert_eq!(cloud.due_handout(), Some(1));
+    cloud.done(adopt(&cloud, true));
+    cloud.settle();
+    assert!(cloud.instance(VM).is_metered(cloud.state()));
+    assert_eq!(cloud.due_handout(), Some(1));
+    assert!(cloud.may_repeat());
 }

@@ -15,7 +15,7 @@ use crate::storage::restore::cloud::Cloud;
 use crate::storage::restore::{HOME, SPARE, VM, loss};
 use nube_state::storage::backup::Origin;
 
-fn to_template() -> Command {
+pub(super) fn to_template() -> Command {
     Command::ResetSeat(
         PROJECT,
         Replacement::Template(IMAGE, Vec::new().into()),

@@ -194,3 +194,24 @@ fn an_unknown_instance_is_adopted_after_its_root_volume() {
     cloud.settle();
     assert_eq!(cloud.instance(VM).state, InstanceState::Running);
 }
+
+#[test]
+fn an_adopted_root_volume_is_not_outdated_by_an_earlier_rebuild() {
+    let mut cloud = booted(Backend::Local);
+    cloud.done(fixture::raise_version(4));
+    cloud.done(settings::rebuild(VM, IMAGE, None));
+    assert!(cloud.volume(ROOT).refill.is_some());
+    cloud.settle();
+    cloud.done(Command::AdoptInstance(Box::new(AdoptInstance {
+        node: SPARE,
+        id: VM,
+        epoch: cloud.instance(VM).epoch,
+        image: IMAGE,
+        disk: cloud.instance(VM).disk,
+        is_running: true,
+        volumes: vec![ROOT],
+        new: None,
+    })));
+    let root = cloud.volume(ROOT);
+    assert_eq!((root.node, root.refill), (Some(SPARE), None));
+}
