@@ -450,8 +450,8 @@ commands! {
     196 since 4 ReportDataFault { 0 id: NodeId, 1 fault: node::data::Fault } => node::data::report_fault;
     197 since 4 ReportDisks { 0 id: NodeId, 1 agent_epoch: u64, 2 disks: Vec<loss::Presence> }
         => loss::report;
-    /// A stray copy becomes a volume.
-    198 since 4 KeepCopy { 0 id: NodeId, 1 disk: backup::Origin, 2 size: nube_types::Mib }
+    /// A stray copy, or an unknown instance's disk, becomes a volume.
+    198 since 4 KeepCopy { 0 id: NodeId, 1 disk: Origin, 2 size: nube_types::Mib, 3 unknown: Option<stray::UnknownInstance> }
         => stray::keep, After stray::note_keep;
     199 since 4 StartVolumeRestore(c: restore::volume::StartVolumeRestore)
         => restore::volume::start, After restore::volume::note_start;

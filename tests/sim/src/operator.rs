@@ -119,7 +119,7 @@ impl World {
                 let epoch = PlacementEpoch(held.map_or(0, |held| held.placement_epoch));
                 Command::DiscardDisk(DiscardDisk { node, disk, epoch })
             }
-            (DifferenceKind::SecondCopy, _) => Command::KeepCopy(node, disk, size()?),
+            (DifferenceKind::SecondCopy, _) => Command::KeepCopy(node, disk, size()?, None),
             (_, Origin::Instance(id)) => {
                 let adopt =
                     instance::command(state, &self.secret, (node, id, inventory), held?, "");

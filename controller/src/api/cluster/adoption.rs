@@ -98,10 +98,7 @@ pub async fn adopt(
         .id;
     let inventory = context.agents.inventory(node, disk.to_string()).await?;
     if change.as_volume {
-        let size = copies::find(&inventory, disk)
-            .ok_or_else(|| absent(disk))?
-            .size;
-        let keep = |_: &State| Ok(Command::KeepCopy(node, disk, size));
+        let keep = |state: &State| keep_command(state, (node, disk, &inventory), permit.project);
         return mutate(context, &change, &permit, keep).await.map(drop);
     }
     // Adopting an instance also adopts the volumes that moved with it, so a volume may already be
@@ -131,6 +128,23 @@ pub async fn adopt(
         }
     };
     mutate(context, &change, &permit, command).await.map(drop)
+}
+
+/// Returns the command that makes a host's copy a volume. That of an unknown instance joins `project`.
+fn keep_command(
+    state: &State,
+    (node, disk, inventory): (NodeId, Origin, &Inventory),
+    project: ProjectId,
+) -> Result<Command, Status> {
+    let unknown = match disk {
+        Origin::Instance(id) if state.instances.get(&id).is_none() => {
+            let held = held_instance(inventory, disk)?;
+            Some(instance::unknown(state, project, id, held)?)
+        }
+        Origin::Instance(_) | Origin::Volume(_) => None,
+    };
+    let copy = copies::find(inventory, disk).ok_or_else(|| absent(disk))?;
+    Ok(Command::KeepCopy(node, disk, copy.size, unknown))
 }
 
 /// Returns the command that adopts a host's copy of a volume. An unknown one joins `project`.

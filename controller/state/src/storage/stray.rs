@@ -4,13 +4,15 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::ability::Ability;
-use nube_types::{Mib, NodeId, PlacementEpoch};
+use nube_types::{ImageId, Mib, Name, NodeId, PlacementEpoch, ProjectId};
 
 use crate::cluster::event::Note;
 use crate::cluster::{adoption, version};
-use crate::storage::backup::Origin;
-use crate::storage::volume;
-use crate::storage::{displaced, loss};
+use crate::identity::project;
+use crate::storage::backup::{self, Origin};
+use crate::storage::displaced::{self, Displaced};
+use crate::storage::loss;
+use crate::storage::volume::{self, Content};
 use crate::{DesiredState, Instance, Node, Outcome, Refusal, State, Volume, resource};
 
 /// The result of a host's last inspection.
@@ -21,6 +23,21 @@ pub struct Strays {
     pub index: u64,
     #[n(1)]
     pub disks: Vec<Origin>,
+}
+
+/// What it takes to keep the disk of an instance that the state does not know.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct UnknownInstance {
+    /// The project that gets the volume.
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub name: Name,
+    /// The image that the disk is based on, if the project has it.
+    #[n(2)]
+    pub image: Option<ImageId>,
+    #[n(3)]
+    pub epoch: PlacementEpoch,
 }
 
 /// Returns whether a copy on this host would be a stray one: the disk exists, and is not placed there.
@@ -113,14 +130,51 @@ pub(crate) fn inspect_after_restore(state: &mut State, node: NodeId) {
     displaced::await_inspection(state, node);
 }
 
-/// Makes a stray copy of this size into a volume, like the disk of a lost host that has returned.
+/// Makes a stray copy or an unknown instance's disk of this size into a volume, like the disk of a
+/// lost host that has returned.
 pub(crate) fn keep(
     state: &mut State,
     node: NodeId,
     disk: Origin,
     size: Mib,
+    unknown: Option<UnknownInstance>,
 ) -> Result<Outcome, Refusal> {
     adoption::check_idle(state, node, disk)?;
+    match unknown.filter(|_| loss::owner(state, disk).is_none()) {
+        Some(unknown) => record_unknown(state, node, disk, size, unknown)?,
+        None => record_copy(state, node, disk, size)?,
+    }
+    displaced::await_inspection(state, node);
+    Ok(Outcome::Done)
+}
+
+fn record_unknown(
+    state: &mut State,
+    node: NodeId,
+    disk: Origin,
+    size: Mib,
+    unknown: UnknownInstance,
+) -> Result<(), Refusal> {
+    project::find(state, unknown.project)?;
+    let image = unknown.image.and_then(|id| state.images.get(&id));
+    let record = Displaced {
+        node,
+        disk,
+        project: unknown.project,
+        name: unknown.name,
+        size,
+        // Without its image, the disk may be a VM's, which a host must never mount.
+        content: Some(image.map_or(Content::Block, backup::content_of)),
+        image: unknown.image,
+        boot: None,
+        at: state.time,
+        last_epoch: unknown.epoch,
+    };
+    state.displaced.put(record);
+    Ok(())
+}
+
+fn record_copy(state: &mut State, node: NodeId, disk: Origin, size: Mib) -> Result<(), Refusal> {
     if !is_stray(state, node, disk) {
         let why = "has no second copy on this host; see `cloudctl cluster differences`";
         return Err(Refusal::blocked(disk.kind(), disk, why));
@@ -151,10 +205,15 @@ pub(crate) fn keep(
             displaced::record_volume(state, &copy);
         }
     }
-    displaced::await_inspection(state, node);
-    Ok(Outcome::Done)
+    Ok(())
 }
 
-pub(crate) fn note_keep(state: &State, node: NodeId, disk: Origin, _: Mib) -> Note {
+pub(crate) fn note_keep(
+    state: &State,
+    node: NodeId,
+    disk: Origin,
+    _: Mib,
+    _: Option<UnknownInstance>,
+) -> Note {
     Note::about::<Node>("node.keep", state, &node).detail(disk.to_string())
 }

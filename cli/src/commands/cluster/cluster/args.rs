@@ -106,6 +106,7 @@ pub enum Cluster {
         #[arg(long)]
         file_system: bool,
         /// Leave the instance or volume as it is, and make this copy a new volume of its project.
+        /// An unknown instance is stopped and removed, and its disk joins the current project.
         #[arg(long, conflicts_with_all = ["name", "file_system"])]
         as_volume: bool,
     },

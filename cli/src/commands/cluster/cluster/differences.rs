@@ -70,20 +70,7 @@ fn advice(difference: &Difference) -> (String, Vec<String>) {
     let group = if is_volume { "volume " } else { "" };
     let project = shell_word(&difference.project_name);
     match difference.kind() {
-        // An unknown local volume has no name.
-        DifferenceKind::Unknown if is_volume && !difference.name.is_empty() => {
-            let finding = format!(
-                "Ceph image `{}` is unknown and not billed; keep or remove it as \
-                 docs/operations/backup-restore.md describes",
-                difference.name
-            );
-            (finding, Vec::new())
-        }
-        DifferenceKind::Unknown => {
-            let project = if is_volume { " --project PROJECT" } else { "" };
-            let finding = format!("{subject} is unknown; adopt or discard it");
-            (finding, vec![adopt + project, discard])
-        }
+        DifferenceKind::Unknown => advice_on_unknown(difference, &subject, &adopt, discard),
         DifferenceKind::Misplaced if difference.relation() == CopyRelation::Newer => {
             (format!("{subject} is here, with newer data"), vec![adopt])
         }
@@ -129,6 +116,38 @@ fn advice(difference: &Difference) -> (String, Vec<String>) {
             (finding.to_owned(), vec!["cluster differences".to_owned()])
         }
     }
+}
+
+/// Returns the [`advice`] on a disk that the state does not know.
+fn advice_on_unknown(
+    difference: &Difference,
+    subject: &str,
+    adopt: &str,
+    discard: String,
+) -> (String, Vec<String>) {
+    let is_volume = difference.id.parse::<VolumeId>().is_ok();
+    // An unknown local volume has no name.
+    if is_volume && !difference.name.is_empty() {
+        let finding = format!(
+            "Ceph image `{}` is unknown and not billed; keep or remove it as \
+             docs/operations/backup-restore.md describes",
+            difference.name
+        );
+        return (finding, Vec::new());
+    }
+    // An unknown instance has the project of its network.
+    if !is_volume && difference.project_name.is_empty() {
+        let finding = format!(
+            "{subject} is unknown, and so is its network; stop it and keep its disk as a volume"
+        );
+        return (
+            finding,
+            vec![format!("{adopt} --as-volume --project PROJECT")],
+        );
+    }
+    let project = if is_volume { " --project PROJECT" } else { "" };
+    let finding = format!("{subject} is unknown; adopt or discard it");
+    (finding, vec![format!("{adopt}{project}"), discard])
 }
 
 pub async fn adopt(app: &App, mut request: AdoptDiskRequest) -> Result<()> {

@@ -4,6 +4,7 @@ use nube_proto::agent::v1::{HeldInstance, Inventory};
 use nube_state::cluster::adoption::NewRecord;
 use nube_state::command::{AdoptInstance, LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::identity::ssh_key;
+use nube_state::storage::stray::UnknownInstance;
 use nube_state::storage::volume;
 use nube_state::{HostFailurePolicy, HostNeeds, Image, Network, State};
 use nube_types::VolumeId;
@@ -35,13 +36,20 @@ pub fn command(
     let network = held.network_id.parse().ok();
     let network = recorded.map(|instance| instance.network).or(network);
     let network = network.and_then(|id| state.networks.get(&id));
-    let why = "is in a network that was created after the backup; discard it";
-    let network = network.ok_or_else(|| refuse(id, why))?;
+    let network = network.ok_or_else(|| {
+        let why = "is in a network that was created after the backup; keep its disk with \
+                   `--as-volume --project PROJECT`";
+        refuse(id, why)
+    })?;
     let recorded_image = recorded.and_then(|instance| state.images.get(&instance.image));
     let image = image(state, network.project, recorded_image, held).ok_or_else(|| {
-        let why = "is based on an image that its project lacks; import that image again, or \
-                   rebuild or discard the instance";
-        refuse(id, why)
+        let way_out = match recorded {
+            Some(instance) if instance.node == node => "rebuild the instance",
+            Some(_) => "keep its disk with `--as-volume`",
+            None => "keep its disk with `--as-volume --project PROJECT`",
+        };
+        let why = "is based on an image that its project lacks; import that image again";
+        refuse(id, &format!("{why}, or {way_out}"))
     })?;
     let is_held = |id: &_| {
         let mut volumes = inventory.volumes.iter();
@@ -76,6 +84,26 @@ pub fn command(
         is_running: held.running,
         volumes: volumes.filter(is_held).collect(),
         new: recorded.is_none().then(new).transpose()?,
+    })
+}
+
+/// Describes an instance that the state does not know, so that its disk becomes a volume of `project`.
+pub fn unknown(
+    state: &State,
+    project: ProjectId,
+    id: InstanceId,
+    held: &HeldInstance,
+) -> Result<UnknownInstance, Status> {
+    if held.has_root_volume || held.lacks_disk {
+        let why = "has no disk of its own to keep; adopt its volumes, if it has any, and remove it \
+                   with `cloudctl cluster discard`";
+        return Err(refuse(id, why));
+    }
+    Ok(UnknownInstance {
+        project,
+        name: field::name("name", &held.hostname)?,
+        image: image(state, project, None, held).map(|image| image.id),
+        epoch: PlacementEpoch(held.placement_epoch),
     })
 }
 
@@ -204,7 +232,28 @@ mod test {
     use nube_types::ability::Abilities;
 
     use super::*;
-    use crate::fixture::{self, ClusterFixture, NETWORK};
+    use crate::fixture::{self, ClusterFixture, NETWORK, PROJECT};
+
+    #[test]
+    fn the_disk_of_an_instance_in_an_unknown_network_can_be_kept() {
+        let (state, id) = (ClusterFixture::new().state, InstanceId(7));
+        let mut held = HeldInstance {
+            hostname: "server".to_owned(),
+            disk_sha256: hex::encode([1_u8; 32]),
+            network_id: nube_types::NetworkId(77).to_string(),
+            ..HeldInstance::default()
+        };
+        let (secret, inventory) = (Secret::new([1; 32]), Inventory::default());
+        let adopt = command(&state, &secret, (NodeId(1), id, &inventory), &held, "");
+        let refusal = adopt.expect_err("it has no network");
+        assert!(refusal.message().contains("--as-volume"), "{refusal}");
+        let kept = unknown(&state, PROJECT, id, &held).expect("it has a disk");
+        assert_eq!((kept.name.as_str(), kept.image.is_some()), ("server", true));
+
+        held.has_root_volume = true;
+        let refusal = unknown(&state, PROJECT, id, &held).expect_err("it has no disk");
+        assert!(refusal.message().contains("adopt its volumes"), "{refusal}");
+    }
 
     #[test]
     fn an_unknown_instance_without_a_way_out_gains_none() {

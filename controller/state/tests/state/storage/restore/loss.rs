@@ -8,10 +8,11 @@ use nube_state::storage::backup::Origin;
 use nube_state::storage::backup::protection::{self, DefaultSchedule};
 use nube_state::storage::loss::{OwnDisk, Presence};
 use nube_state::storage::restore::volume::StartVolumeRestore;
+use nube_state::storage::stray::UnknownInstance;
 use nube_state::storage::volume::{Backend, Content};
 use nube_state::{Command, HostFailurePolicy, InstanceState};
 use nube_types::lineage::Lineage;
-use nube_types::{InstanceId, Mib, NodeId, OperationId, TimestampMs};
+use nube_types::{InstanceId, Mib, NodeId, OperationId, PlacementEpoch, TimestampMs};
 
 use super::cloud::{Cloud, EVERY_S, new_volume};
 use super::{DATA, DATA_DISK, HOME, OWN_DISK, SPARE, THIRD, VM};
@@ -190,7 +191,7 @@ fn a_copy_of_a_volume_without_content_is_kept_only_once_one_is_adopted() {
     cloud.done(fixture::raise_version(4));
     cloud.done(new_volume(DATA, Backend::Local, None));
     let size = cloud.volume(DATA).size;
-    let keep = |node| Command::KeepCopy(node, DATA_DISK, size);
+    let keep = |node| Command::KeepCopy(node, DATA_DISK, size, None);
     cloud.refuses(keep(SPARE), "adopt it without `--as-volume`");
 
     cloud.done(Command::AdoptVolume(Box::new(AdoptVolume {
@@ -204,6 +205,32 @@ fn a_copy_of_a_volume_without_content_is_kept_only_once_one_is_adopted() {
     let kept = cloud.inspect(THIRD, THIRD, &[DATA_DISK]);
     assert_eq!(cloud.volume(kept[0]).content, Some(Content::Block));
     assert!(cloud.state().remnants.is_empty());
+}
+
+#[test]
+fn an_unknown_instance_is_removed_only_after_its_disk_has_become_a_volume() {
+    let mut cloud = Cloud::new();
+    cloud.done(fixture::raise_version(4));
+    let keep = |unknown| Command::KeepCopy(SPARE, OWN_DISK, Mib(1_024), unknown);
+    cloud.refuses(keep(None), "has no second copy");
+    cloud.done(keep(Some(UnknownInstance {
+        project: PROJECT,
+        name: fixture::name("server"),
+        image: None,
+        epoch: PlacementEpoch(1),
+    })));
+    let kept = cloud.inspect(SPARE, SPARE, &[OWN_DISK]);
+    let volume = cloud.volume(kept[0]);
+    assert_eq!(volume.name.as_str(), "server-displaced");
+    assert_eq!(
+        (volume.project, volume.content),
+        (PROJECT, Some(Content::Block))
+    );
+    assert!(cloud.state().evictions.is_empty());
+
+    cloud.report_volumes(SPARE);
+    assert!(cloud.volume(kept[0]).is_filled);
+    assert!(cloud.state().evictions.get(&(VM, SPARE)).is_some());
 }
 
 #[test]
@@ -282,7 +309,7 @@ fn the_commands_about_lost_data_are_recorded_and_need_version_4() {
     }));
     cloud.begin(operation, HOME);
     assert_eq!(cloud.source_of(DATA), cloud.backups_of(DATA_DISK).pop());
-    cloud.done(Command::KeepCopy(SPARE, OWN_DISK, Mib(1_024)));
+    cloud.done(Command::KeepCopy(SPARE, OWN_DISK, Mib(1_024), None));
     cloud.done(Command::ClaimRoll(7));
     cloud.done(Command::ReleaseRoll(7));
 
