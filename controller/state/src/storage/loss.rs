@@ -10,6 +10,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
+use nube_types::ability::Ability;
 use nube_types::{InstanceId, Name, NodeId, ProjectId};
 
 use crate::billing::usage;
@@ -79,6 +80,13 @@ fn has_own_disk(state: &State, instance: &Instance) -> bool {
         && instance
             .own_disk
             .map_or_else(may_have_been_made, |disk| disk == OwnDisk::Made)
+}
+
+/// Returns whether the state knows which own disks the host has made. An older agent does not report
+/// them, and an upgraded one has reported them all only when its host gets the first mark.
+pub fn has_reported_disks(state: &State, node: NodeId) -> bool {
+    let host = state.nodes.get(&node);
+    host.is_some_and(|host| host.can(Ability::ProvesData) && host.confirmed_mark().is_some())
 }
 
 /// Returns the disks that the host should have.

@@ -173,6 +173,16 @@ fn missing_from_ceph(state: &State, inventories: &Inventories) -> Vec<Difference
         .collect()
 }
 
+/// Returns whether the disk is that of an instance that has not started yet, and so has none.
+fn is_unmade(state: &State, disk: Origin) -> bool {
+    let Origin::Instance(id) = disk else {
+        return false;
+    };
+    state.instances.get(&id).is_some_and(|instance| {
+        instance.own_disk.is_none() && loss::has_reported_disks(state, instance.node)
+    })
+}
+
 /// Returns all differences, except those of disks that are in transit between hosts.
 pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Difference> {
     let answered = || {
@@ -197,7 +207,8 @@ pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Differe
         let held = copies::held(inventory);
         let held = held.map(|copy| (copy.disk, copy_difference(state, inventories, node, &copy)));
         let expected = loss::expected_on(state, node).chain(loss::missing_on(state, node));
-        let missing = expected.filter(|disk| !on_any_host.contains(disk));
+        let missing =
+            expected.filter(|disk| !on_any_host.contains(disk) && !is_unmade(state, *disk));
         let missing = missing.map(|disk| (disk, Some(DifferenceKind::Missing)));
         let leftovers = instances(inventory)
             .filter(|(_, held)| held.lacks_disk)
@@ -290,9 +301,11 @@ impl Difference {
 #[cfg(test)]
 mod test {
     use nube_state::command::{ChangeInstance, CreateVolume, PowerAction};
-    use nube_state::{Command, InstanceState};
+    use nube_state::{Command, InstanceState, NodeFacts};
     use nube_types::Mib;
+    use nube_types::ability::Abilities;
     use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
+    use nube_types::lineage::Lineage;
 
     use super::*;
     use crate::fixture::{self, ClusterFixture, NETWORK, PROJECT};
@@ -339,6 +352,27 @@ mod test {
         let silent = [(DifferenceKind::SilentHost, node, None)];
         assert_eq!(compare(&state, Some(pool(vec![], true))), silent);
         assert_eq!(compare(&state, None), silent);
+    }
+
+    #[test]
+    fn an_instance_that_has_never_had_a_disk_is_not_gone() {
+        let (mut cluster, node) = (ClusterFixture::new(), NodeId(1));
+        // Before version 4, this leaves an applied generation and no record of a disk.
+        let id = cluster.launch("web", node.0, NETWORK, &[]);
+        cluster.raise_version(4);
+        let held = Inventories::from([(node, Some(Inventory::default()))]);
+        assert_eq!(differences(&cluster.state, &held).len(), 1);
+
+        cluster.done(Command::RegisterNode(NodeFacts {
+            abilities: Some(Abilities::all()),
+            ..fixture::facts(node)
+        }));
+        let mark = Lineage::extended(None, 7).newest();
+        cluster.done(Command::ConfirmMark(node, 1, mark));
+        assert!(differences(&cluster.state, &held).is_empty());
+
+        cluster.seen(id, InstanceState::Running);
+        assert_eq!(differences(&cluster.state, &held).len(), 1);
     }
 
     #[test]

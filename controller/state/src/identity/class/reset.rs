@@ -3,7 +3,6 @@
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
-use nube_types::ability::Ability;
 use nube_types::limits::{REPLACED_DISK_DAYS, REPLACED_DISKS_MAX};
 use nube_types::{BackupId, ImageId, InstanceId, ProjectId, TimestampMs};
 
@@ -17,7 +16,7 @@ use crate::compute::instance::rebuild;
 use crate::compute::lab;
 use crate::identity::child;
 use crate::storage::backup::{self, protection};
-use crate::storage::loss::OwnDisk;
+use crate::storage::loss::{self, OwnDisk};
 use crate::storage::{restore, volume};
 use crate::{Backup, Instance, Kind, Operation, Outcome, Refusal, State, reference};
 
@@ -143,14 +142,8 @@ pub(crate) fn check_none_pending(state: &State, server: &Instance) -> Result<(),
 
 /// Returns whether the server's root disk may hold anything that a student has written.
 pub(super) fn has_data(state: &State, server: &Instance) -> bool {
-    // An older agent does not report which disks it has. An upgraded one has reported them all
-    // only when its host gets the first mark.
-    let has_reported_disks = state
-        .nodes
-        .get(&server.node)
-        .is_some_and(|host| host.can(Ability::ProvesData) && host.confirmed_mark().is_some());
     server.own_disk == Some(OwnDisk::Made)
-        || (server.own_disk.is_none() && !has_reported_disks)
+        || (server.own_disk.is_none() && !loss::has_reported_disks(state, server.node))
         || server.pending_backup().is_some()
         || volume::root_of(state, server.id).is_some()
 }
