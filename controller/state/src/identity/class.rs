@@ -217,7 +217,7 @@ fn server_named<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<
 }
 
 /// Returns the instance's name among [`servers`], if it is one of them.
-fn name_of<'a>(state: &'a State, instance: &Instance) -> Option<&'a str> {
+pub(crate) fn name_of<'a>(state: &'a State, instance: &Instance) -> Option<&'a str> {
     let mut servers = servers(state, instance.project).into_iter();
     servers.find_map(|(name, server)| (server.id == instance.id).then_some(name))
 }

@@ -9,6 +9,7 @@ use crate::cluster::operation::task::TaskKind;
 use crate::cluster::operation::{self, Operation, Work, moves};
 use crate::cluster::{trust, version};
 use crate::compute::instance::{Instance, rebuild};
+use crate::identity::class;
 use crate::outcome::{Kind, Refusal};
 use crate::state::State;
 use crate::storage::loss;
@@ -188,8 +189,7 @@ impl Condition {
             Self::OutsideHours => crate::compute::timetable::check_open(state, instance).err(),
             Self::Collecting => {
                 let why = "is paused while its class collects the work; try again in a few minutes";
-                crate::identity::class::collection::is_being_collected(state, instance)
-                    .then(|| conflict(why))
+                class::collection::is_being_collected(state, instance).then(|| conflict(why))
             }
             Self::Asleep => instance.is_billed_asleep().then(|| Refusal::WrongState {
                 name: instance.name.clone(),
@@ -205,7 +205,11 @@ fn is_stranded(state: &State, instance: &Instance) -> bool {
 }
 
 fn lost(state: &State, instance: &Instance, action: Action) -> Refusal {
-    let advice = rebuild::advice_after_loss(state, "delete it and launch another");
+    let mut advice = rebuild::advice_after_loss(state, "delete it and launch another");
+    let is_reset = action == Action::Rebuild && class::name_of(state, instance).is_some();
+    if is_reset && version::current(state) >= version::V4 {
+        advice += "; once it is deleted, `cloudctl class reset` launches a new one";
+    }
     match action {
         // Programs know these refusals by the reason `CONFLICT`.
         Action::BackUp | Action::Attach | Action::Move => {

@@ -244,3 +244,11 @@ fn the_teacher_learns_of_a_lost_server_and_of_its_restore() {
     let problems = cloud.teacher_problems();
     assert!(problems.contains("from its backup of"), "{problems}");
 }
+
+#[test]
+fn the_refused_reset_of_a_lost_server_names_the_way_to_a_new_one() {
+    let mut cloud = term();
+    cloud.silence(HOME);
+    cloud.recover(HOME, false);
+    cloud.refuses(to_template(), "once it is deleted, `cloudctl class reset`");
+}
