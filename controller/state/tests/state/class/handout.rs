@@ -63,7 +63,7 @@ impl Cloud {
     }
 
     /// Returns whether the handout that is due must not overwrite anything.
-    fn may_repeat(&self) -> bool {
+    pub(super) fn may_repeat(&self) -> bool {
         let (server, due) = handout::next(self.state(), PROJECT).expect("a handout is due");
         handout::may_have_arrived(self.state(), server, due)
     }
