@@ -8,7 +8,7 @@ use nube_proto::files::split;
 use nube_proto::v1::CopyFiles;
 use nube_state::identity::child::Child;
 use nube_state::identity::class;
-use nube_state::identity::class::handout::{self, Attempt, Handout, RecordHandout};
+use nube_state::identity::class::handout::{self, CopyAttempt, Handout, RecordHandout};
 use nube_state::{Command, Instance, Outcome, State};
 use nube_types::ProjectId;
 use tonic::Status;
@@ -65,14 +65,16 @@ impl Queue for Deliveries {
         let delivering = deliver(context, &server, &handout, may_repeat);
         let attempt = match tokio::time::timeout(limit, delivering).await {
             Ok(Ok(attempt)) => attempt,
-            Ok(Err(error)) => Attempt::Failed(error.message().to_owned()),
-            Err(_late) => Attempt::Failed("the server has not taken the files in time".to_owned()),
+            Ok(Err(error)) => CopyAttempt::Failed(error.message().to_owned()),
+            Err(_late) => {
+                CopyAttempt::Failed("the server has not taken the files in time".to_owned())
+            }
         };
         Some(record(&server, &handout, attempt))
     }
 }
 
-fn record(server: &Instance, handout: &Handout, attempt: Attempt) -> Command {
+fn record(server: &Instance, handout: &Handout, attempt: CopyAttempt) -> Command {
     Command::RecordHandout(RecordHandout {
         server: server.id,
         epoch: server.epoch,
@@ -85,7 +87,7 @@ fn record(server: &Instance, handout: &Handout, attempt: Attempt) -> Command {
 async fn begin(context: &Context, server: &Instance, handout: &Handout) -> Result<(), Status> {
     let interrupted = || Status::unavailable("the copy was interrupted before it began");
     let term = leading_term(context).ok_or_else(interrupted)?;
-    match propose(context, term, record(server, handout, Attempt::Begun)).await {
+    match propose(context, term, record(server, handout, CopyAttempt::Begun)).await {
         Ok(Outcome::Done) => Ok(()),
         _ => Err(interrupted()),
     }
@@ -109,9 +111,9 @@ async fn deliver(
     server: &Instance,
     handout: &Handout,
     may_repeat: bool,
-) -> Result<Attempt, Status> {
+) -> Result<CopyAttempt, Status> {
     if may_repeat && has_path(context, server, handout).await? {
-        return Ok(Attempt::Skipped);
+        return Ok(CopyAttempt::Skipped);
     }
     let folder = &handout.folder;
     let (mut link, mut kind) = open(context, server, folder).await?;
@@ -130,7 +132,7 @@ async fn deliver(
         begin(context, server, handout).await?;
     }
     send(link, archive).await?;
-    Ok(Attempt::Copied)
+    Ok(CopyAttempt::Copied)
 }
 
 fn archive_of_folder(name: &str) -> std::io::Result<Vec<u8>> {

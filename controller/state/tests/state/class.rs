@@ -176,7 +176,7 @@ impl Cloud {
 fn the_commands_of_a_term_are_recorded() {
     use nube_state::identity::child::template::SetClassTemplate;
     use nube_state::identity::class::exam::Exam;
-    use nube_state::identity::class::handout::{Attempt, RecordHandout};
+    use nube_state::identity::class::handout::{CopyAttempt, RecordHandout};
     use nube_state::identity::class::reset::Replacement;
     use nube_types::{ImageId, InstanceId, NodeId, PlacementEpoch, ProjectId};
 
@@ -220,7 +220,7 @@ fn the_commands_of_a_term_are_recorded() {
             server,
             epoch: PlacementEpoch(1),
             handout: 1,
-            attempt: Attempt::Failed("the disk is full".to_owned()),
+            attempt: CopyAttempt::Failed("the disk is full".to_owned()),
         }),
         change(ClassEdit::WithdrawHandout(1)),
         change(ClassEdit::Collect(collection(2, HOUR_MS))),

@@ -3,7 +3,7 @@
 
 use nube_controller::reconcile::timetables;
 use nube_state::billing::{archive, budget, closing};
-use nube_state::identity::class::handout::{self, Attempt, RecordHandout};
+use nube_state::identity::class::handout::{self, CopyAttempt, RecordHandout};
 use nube_state::site::webhook::{self, RecordDelivery};
 use nube_state::{Command, codec};
 use rand::Rng;
@@ -34,8 +34,8 @@ impl World {
                 epoch: server.epoch,
                 handout: handout.id,
                 attempt: match self.random.random_bool(0.3) {
-                    true => Attempt::Failed("the disk is full".to_owned()),
-                    false => Attempt::Copied,
+                    true => CopyAttempt::Failed("the disk is full".to_owned()),
+                    false => CopyAttempt::Copied,
                 },
             }));
         }

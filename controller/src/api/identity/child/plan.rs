@@ -287,19 +287,14 @@ impl Plan {
         wanted: &Seat,
     ) -> Result<(), Status> {
         let project: &Project = resolve::by_id(state, child.project)?;
-        self.add_cost(cost::highest(
-            state,
-            child.parent,
-            &project.quota,
-            &child.limits,
-        ));
-        if child.removed.is_none()
-            && (child.limits != self.spec.limits
-                || self.spec.names_other_quota(project.quota)
-                || seat.lab != wanted.lab
-                || (seat.lab.is_none()
-                    && (seat.image != wanted.image || seat.instance_type != wanted.instance_type)))
-        {
+        let highest_cost = cost::highest(state, child.parent, &project.quota, &child.limits);
+        self.add_cost(highest_cost);
+        let has_other_server =
+            seat.image != wanted.image || seat.instance_type != wanted.instance_type;
+        let has_other_template = seat.lab != wanted.lab || (seat.lab.is_none() && has_other_server);
+        let has_other_limits =
+            child.limits != self.spec.limits || self.spec.names_other_quota(project.quota);
+        if child.removed.is_none() && (has_other_template || has_other_limits) {
             warning::add(
                 "those who are in the class already keep their template, type, quota, limits and end",
             );

@@ -67,7 +67,7 @@ pub struct Delivery {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Attempt {
+pub enum CopyAttempt {
     /// The leader is about to send the files. It is refused if they may have been sent before.
     #[n(0)]
     Begun,
@@ -90,7 +90,7 @@ pub struct RecordHandout {
     #[n(2)]
     pub handout: u64,
     #[n(3)]
-    pub attempt: Attempt,
+    pub attempt: CopyAttempt,
 }
 
 impl Delivery {
@@ -269,7 +269,7 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
     let subject = pending(state, command);
     let is_first =
         subject.is_some_and(|(server, handout)| !may_have_arrived(state, server, handout));
-    if command.attempt == Attempt::Begun && !is_first {
+    if command.attempt == CopyAttempt::Begun && !is_first {
         return Err(Refusal::invalid(
             "handout",
             "its delivery has changed meanwhile",
@@ -281,16 +281,16 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
     let arrived = Delivery::arrived(server.id, state.time);
     let last = delivery(state, server, handout).unwrap_or(&arrived).clone();
     let delivery = match &command.attempt {
-        Attempt::Begun => Delivery {
+        CopyAttempt::Begun => Delivery {
             is_unconfirmed: true,
             ..last
         },
-        Attempt::Copied => arrived,
-        Attempt::Skipped => Delivery {
+        CopyAttempt::Copied => arrived,
+        CopyAttempt::Skipped => Delivery {
             problem: remark_on_skip(handout, &last),
             ..arrived
         },
-        Attempt::Failed(cause) => {
+        CopyAttempt::Failed(cause) => {
             let is_since_start = last.at >= server.state_changed_at;
             let earlier_failures = if is_since_start { last.failures } else { 0 };
             Delivery {
@@ -303,7 +303,7 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
     };
     let project = server.project;
     let key = key(server, handout.id);
-    if command.attempt == Attempt::Skipped {
+    if command.attempt == CopyAttempt::Skipped {
         let student = account::project_name(state, project);
         let name = format!("handout {} for {student}", handout.name);
         let teacher = child::payer(state, project);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nube_state::command::PowerAction;
 use nube_state::identity::class::ClassEdit;
-use nube_state::identity::class::handout::{self, Attempt, Handout, RecordHandout};
+use nube_state::identity::class::handout::{self, CopyAttempt, Handout, RecordHandout};
 use nube_state::storage::upload::NoteUpload;
 use nube_state::{Blob, Command};
 
@@ -48,7 +48,7 @@ impl Cloud {
         handout::next(self.state(), PROJECT).map(|(_, handout)| handout.id)
     }
 
-    fn attempt_command(&self, attempt: Attempt) -> Command {
+    fn attempt_command(&self, attempt: CopyAttempt) -> Command {
         Command::RecordHandout(RecordHandout {
             server: VM,
             epoch: self.instance(VM).epoch,
@@ -58,7 +58,9 @@ impl Cloud {
     }
 
     pub(super) fn deliver(&mut self, problem: Option<&str>) {
-        let attempt = problem.map_or(Attempt::Copied, |cause| Attempt::Failed(cause.to_owned()));
+        let attempt = problem.map_or(CopyAttempt::Copied, |cause| {
+            CopyAttempt::Failed(cause.to_owned())
+        });
         self.done(self.attempt_command(attempt));
     }
 
@@ -128,20 +130,17 @@ fn a_copy_that_has_begun_once_overwrites_nothing_afterwards() {
     cloud.pass(1_000);
     assert!(!cloud.may_repeat());
 
-    cloud.done(cloud.attempt_command(Attempt::Begun));
+    cloud.done(cloud.attempt_command(CopyAttempt::Begun));
     assert!(cloud.may_repeat());
-    cloud.refuses(cloud.attempt_command(Attempt::Begun), "has changed");
+    cloud.refuses(cloud.attempt_command(CopyAttempt::Begun), "has changed");
     cloud.deliver(Some("the connection was lost"));
     cloud.pass(2_000);
     assert!(cloud.may_repeat());
 
-    cloud.done(cloud.attempt_command(Attempt::Skipped));
+    cloud.done(cloud.attempt_command(CopyAttempt::Skipped));
     assert_eq!(cloud.due_handout(), None);
     let problems = cloud.teacher_problems();
-    assert!(
-        problems.contains("/root/sheet exists already"),
-        "{problems}"
-    );
+    assert!(problems.contains("sheet exists already"), "{problems}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use nube_state::command::{PowerAction, RegisterImage};
 use nube_state::compute::lab::change::{LabEdit, Up};
 use nube_state::identity::child::template::SetClassTemplate;
 use nube_state::identity::class::collection::Submission;
-use nube_state::identity::class::handout::{self, Attempt, RecordHandout};
+use nube_state::identity::class::handout::{self, CopyAttempt, RecordHandout};
 use nube_state::identity::class::reset::{self, Replacement};
 use nube_state::storage::backup::Origin;
 use nube_types::{BackupId, ImageId, InstanceId, LabId, NetworkId, OperationId};
@@ -98,7 +98,7 @@ fn deliver_all(cloud: &mut Cloud) -> Vec<InstanceId> {
             server: server.id,
             epoch: server.epoch,
             handout: handout.id,
-            attempt: Attempt::Copied,
+            attempt: CopyAttempt::Copied,
         }));
     }
     servers
