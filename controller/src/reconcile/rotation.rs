@@ -41,11 +41,7 @@ pub async fn run(context: SharedContext) {
         let mut commands =
             Vec::from_iter(next_ca_step(&context, &state).await.map(Command::ChangeCa));
         let mut failure = None;
-        if let Some(leak) = state
-            .secret_generations
-            .iter()
-            .find(|generation| generation.awaits_ssh_keys)
-        {
+        if let Some(leak) = leak_to_search(&state) {
             let search = search_keys(&context, &state, leak).await;
             commands.extend(search.revocations);
             failure = search.failure;
@@ -84,6 +80,13 @@ async fn next_ca_step(context: &Context, state: &State) -> Option<ca::ChangeCa> 
             && nube_state::cluster::clock::unconfirmed_since(state).is_none();
     let is_ready = || !ca::awaits_new_secret(state) && ca::dependent_hosts(state).next().is_none();
     (is_due && is_ready()).then_some(ca::ChangeCa::Finish { force: false })
+}
+
+/// Returns the newest leak whose SSH keys are not all revoked yet. Its search covers the earlier leaks
+/// too, so an unreadable archive file does not keep the keys of a later leak valid.
+fn leak_to_search(state: &State) -> Option<&Generation> {
+    let mut newest_first = state.secret_generations.iter().rev();
+    newest_first.find(|generation| generation.awaits_ssh_keys)
 }
 
 /// Finds the generated SSH keys as a thief would: from the request IDs in the audit log.
@@ -164,6 +167,22 @@ fn is_in_use(state: &State, project: ProjectId, public_key: &str) -> bool {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn an_unfinished_search_does_not_hold_up_that_of_a_later_leak() {
+        let mut state = State::default();
+        let since = state.time;
+        for (number, is_after_leak) in [(2, true), (3, true), (4, false)] {
+            state.secret_generations.put(Generation {
+                number,
+                id: secret::GenerationId(u64::from(number)),
+                since,
+                is_after_leak,
+                awaits_ssh_keys: is_after_leak,
+            });
+        }
+        assert_eq!(leak_to_search(&state).map(|leak| leak.number), Some(3));
+    }
 
     #[test]
     fn an_unread_archive_holds_back_the_confirmation_until_it_is_marked_as_damaged() {
