@@ -60,6 +60,7 @@ pub fn held(inventory: &Inventory) -> impl Iterator<Item = HeldCopy> {
     own_disks.chain(volumes)
 }
 
+/// Returns the copy of an instance's own disk, unless the host has only its directory.
 fn own_disk(held: &HeldInstance) -> Option<HeldCopy> {
     let copy = HeldCopy {
         disk: Origin::Instance(held.instance_id.parse().ok()?),

@@ -117,7 +117,7 @@ async fn search_keys(context: &Context, state: &State, leak: &Generation) -> Sea
 }
 
 /// Returns the events in an archive file. An unread file counts as empty only if the check of
-/// stored files has marked it as damaged, because any other failure may pass.
+/// stored files has marked it as damaged, because any other failure may be temporary.
 fn archived_events(
     state: &State,
     file: &Blob,

@@ -147,8 +147,8 @@ impl Error {
             let violations = precondition.violations.iter();
             lines.extend(violations.map(|v| format!("{}: {}", v.subject, v.description)));
         }
-        // The first violation often repeats the message. One of a quota always does, in other
-        // words, so it is not listed.
+        // The first violation often repeats the message. A quota's violation only rewords it, and
+        // is never listed.
         lines.retain(|line| !message.contains(line.as_str()));
         let violation = details
             .bad_request()

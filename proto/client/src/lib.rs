@@ -327,7 +327,8 @@ struct Tries<'a> {
     noticed: bool,
     /// The number of failures since a controller last answered.
     unanswered: u32,
-    /// The first failure of a certificate since then. It ends the call after a round without an answer.
+    /// The first failure of a certificate since the last answer. It ends the call once every
+    /// controller has been tried without an answer.
     rejection: Option<Error>,
 }
 

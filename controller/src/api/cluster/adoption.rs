@@ -130,7 +130,8 @@ pub async fn adopt(
     mutate(context, &change, &permit, command).await.map(drop)
 }
 
-/// Returns the command that makes a host's copy a volume. That of an unknown instance joins `project`.
+/// Returns the command that turns a host's copy into a volume. If the state does not know the
+/// instance, `project` gets the volume.
 fn keep_command(
     state: &State,
     (node, disk, inventory): (NodeId, Origin, &Inventory),
@@ -188,6 +189,7 @@ fn why_indispensable(
     copy: &HeldCopy,
 ) -> Option<&'static str> {
     let root_volume = copy.root_volume.and_then(|id| state.volumes.get(&id));
+    // The data of an instance that boots from shared storage is on no host.
     let is_only_a_record = root_volume.is_some_and(|volume| volume.backend.is_shared());
     let home = copies::home(state, copy.disk);
     let is_home_silent = home
@@ -217,10 +219,10 @@ async fn check_dispensable(
 ) -> Result<(), Status> {
     let mut inventories = copies::ask(context, copies::home(state, copy.disk)).await;
     inventories.insert(node, Some(inventory));
-    let Some(what) = why_indispensable(state, &inventories, node, copy) else {
+    let Some(risk) = why_indispensable(state, &inventories, node, copy) else {
         return Ok(());
     };
-    let why = format!("{what}; keep it with `cloudctl cluster adopt`, or add --force");
+    let why = format!("{risk}; keep it with `cloudctl cluster adopt`, or add --force");
     let refusal = Refusal::blocked(copy.disk.kind(), copy.disk, why);
     Err(status::from_refusal(&refusal))
 }

@@ -183,7 +183,7 @@ fn check_mode(
         );
         return Err(status::precondition("RECOVERY_CHANGED", text));
     }
-    // The command would remove a host that stops answering before it is applied.
+    // The state machine would not refuse if the host fell silent meanwhile, but remove it.
     if mode == v1::RecoveryMode::Refused {
         restore::recovery::check_silent(host).map_err(|refusal| status::from_refusal(&refusal))?;
     }
@@ -285,7 +285,7 @@ impl RestoreService for Service {
         let mut plan = recovery_plan(&before, host, lacking.as_deref(), change.from_image)?;
         let mode = plan.mode();
         let recover = |_: &State| {
-            // A retry does not get here, so the first attempt may have changed the mode.
+            // Checking here spares a retry, whose first attempt may have changed the mode.
             check_mode(host, mode, change.expected_mode())?;
             Ok(Command::RecoverNode(RecoverNode {
                 node,

@@ -359,7 +359,7 @@ fn place(state: &mut State, volume: &mut Volume, node: NodeId) {
     volume::assign(state, volume, node);
     volume.is_filled = true;
     volume.source = None;
-    // The host would take its copy for outdated, because a refill was meant for another one.
+    // An earlier refill was meant for another copy, and would make the host treat this one as outdated.
     if version::current(state) >= version::V4 {
         volume.refill = None;
     }

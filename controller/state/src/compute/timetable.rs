@@ -403,6 +403,7 @@ fn apply_period(state: &mut State, instance: &Instance, period: Period) -> Resul
 }
 
 pub(crate) fn note(state: &State, owner: Owner, plan: Option<(Week, Period)>) -> Note {
+    // The same week with another open period is an extra lesson.
     if let (Owner::Class(parent, name), Some((week, period))) = (&owner, &plan)
         && period.is_open
         && get(state, &owner).is_some_and(|old| old.week == *week && old.period != *period)

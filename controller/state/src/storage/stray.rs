@@ -191,7 +191,7 @@ fn record_copy(state: &mut State, node: NodeId, disk: Origin, size: Mib) -> Resu
         }
         Origin::Volume(id) => {
             let volume = resource::get::<Volume>(state, &id)?.clone();
-            // An inspection deletes a displaced disk without a content.
+            // The inspection would delete the copy, because its record would name no content.
             if volume.content.is_none() {
                 let why = "was never attached in this cluster, so it has no other data to keep; \
                            adopt it without `--as-volume`";

@@ -158,7 +158,7 @@ impl Tree<'_> {
             false => PathBuf::new("/"),
         };
         let mut pending = names_backwards(path);
-        // Each of these is in the one before it, and none is a link.
+        // These are the steps from the root to the current place, with all links resolved.
         let mut entered: Vec<PathBuf> = Vec::new();
         for _ in 0..LOOKUPS_MAX {
             let Some(name) = pending.pop() else {

@@ -85,7 +85,7 @@ pub const NO_IMAGES: &str = "The project's quota allows no snapshots or images";
 
 /// Returns whether the quota refuses every snapshot, clone and template, as a student's does by default.
 pub async fn allows_no_images(visit: &Visit) -> Result<bool> {
-    // The others' buttons are disabled already, and an assistant may not read the project.
+    // Only a member's buttons are enabled at all, and an assistant may not read the project.
     if !visit.has(Role::Member) {
         return Ok(false);
     }

@@ -227,7 +227,7 @@ fn size<'a>(
 
 #[cfg(test)]
 mod test {
-    use nube_state::cluster::version::{self, RaiseClusterVersion};
+    use nube_state::cluster::version;
     use nube_state::{Command, NodeFacts};
     use nube_types::ability::Abilities;
 
@@ -259,10 +259,7 @@ mod test {
     fn an_unknown_instance_without_a_way_out_gains_none() {
         const CARRIES_SEGMENTS: i32 = 6;
         let (mut cluster, node, id) = (ClusterFixture::new(), NodeId(1), InstanceId(7));
-        let raise = RaiseClusterVersion {
-            version: version::V4,
-        };
-        cluster.done(Command::RaiseClusterVersion(raise));
+        cluster.raise_version(version::V4);
         cluster.done(Command::RegisterNode(NodeFacts {
             abilities: Some(Abilities::from_numbers([CARRIES_SEGMENTS])),
             ..fixture::facts(node)

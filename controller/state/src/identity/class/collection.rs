@@ -270,8 +270,8 @@ pub(super) fn review_restore(state: &mut State, class: &Class) {
     mark_late(state, class, &ids);
 }
 
-/// Collects an adopted server's work after all, where it was given up because the state had lost track
-/// of its disk.
+/// Makes the collections wait for an adopted server again, if they have given it up while the state
+/// did not know where its disk was.
 pub(super) fn reopen(state: &mut State, server: &Instance) {
     let project = server.project;
     let class = super::of_child(state, project).cloned();

@@ -279,6 +279,7 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
         return Ok(Outcome::Done);
     };
     let arrived = Delivery::arrived(server.id, state.time);
+    // Without an earlier attempt, `arrived` serves as a record without failures.
     let last = delivery(state, server, handout).unwrap_or(&arrived).clone();
     let delivery = match &command.attempt {
         CopyAttempt::Begun => Delivery {

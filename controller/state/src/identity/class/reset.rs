@@ -226,7 +226,7 @@ fn replace(
 
 /// Returns the backup that an undo brings back, if the operation is its restore and has not begun.
 fn awaited_backup(operation: &Operation) -> Option<BackupId> {
-    // The only other restores of the operator are recoveries, which choose their backups later.
+    // Only undos and recoveries are `by_operator`, and a recovery has no backup until it begins.
     let job = operation.as_restore().filter(|_| operation.by_operator)?;
     job.backup.filter(|_| job.to.is_none())
 }

@@ -15,8 +15,7 @@ use crate::storage::restore::cloud::Cloud;
 
 /// Restores the cluster from a backup of its present state, and applies the first entry.
 fn restore_cluster(cloud: &mut Cloud) {
-    let state = &mut cloud.cluster.state;
-    state.cluster.as_mut().expect("a cluster").restored_at = Some(state.index);
+    cloud.restore_cluster();
     cloud.lead(1);
 }
 

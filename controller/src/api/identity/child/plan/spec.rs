@@ -134,7 +134,7 @@ impl Spec {
         })
     }
 
-    /// Returns whether the request sets a part of the quota to another value than this one has.
+    /// Returns whether the request names a limit that differs from the `present` quota.
     pub fn names_other_quota(&self, present: Quota) -> bool {
         settings::quota(self.quota, present) != present
     }

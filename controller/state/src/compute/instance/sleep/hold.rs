@@ -44,8 +44,8 @@ pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
     instance.is_up() && (instance.is_asleep() || instance.is_held_asleep() || can_be_saved())
 }
 
-/// Returns whether only a collection holds the instance, and it wakes afterwards. It keeps its room
-/// for that time.
+/// Returns whether the instance is held only for a collection, and wakes afterwards. Such an instance
+/// keeps its room.
 pub(crate) fn is_brief(state: &State, instance: &Instance) -> bool {
     let after_hold = instance.sleep.as_ref().and_then(|sleep| sleep.after_hold);
     after_hold == Some(Request::Wake) && !super::is_limited(state, instance)
