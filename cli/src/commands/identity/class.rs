@@ -98,15 +98,14 @@ pub async fn run(app: &App, client: &Client, verb: Verb) -> Result<()> {
     }
 }
 
-/// Returns the zone of the hours that a class gets or else has, and UTC for a class without hours.
+/// Returns the zone of `new_hours`, or else of the class's current hours, or else UTC.
 async fn time_zone(client: &Client, name: &str, new_hours: Option<Timetable>) -> Result<TimeZone> {
     let hours = match new_hours {
         Some(hours) => Some(hours),
         None => match class::get(client, name).await {
             Ok(class) => class.hours,
-            Err(error) if error.exit() == Exit::Unavailable => return Err(error),
-            // The class is new, its controller is of 0.4.0, or the next call reports the refusal.
-            Err(_) => None,
+            Err(error) if counts_as_no_hours(&error) => None,
+            Err(error) => return Err(error),
         },
     };
     let Some(hours) = hours else {
@@ -119,6 +118,15 @@ async fn time_zone(client: &Client, name: &str, new_hours: Option<Timetable>) ->
         ));
         TimeZone::UTC
     }))
+}
+
+/// Returns whether a class could not be read because it is new, because its controller is of 0.4.0,
+/// or for a reason for which the next call is refused too. After any other error it may have hours.
+fn counts_as_no_hours(error: &Error) -> bool {
+    let has_invalid_name = !error.field().is_empty();
+    matches!(error.exit(), Exit::NotFound | Exit::Forbidden)
+        || error.is_unimplemented()
+        || has_invalid_name
 }
 
 async fn change_template(app: &App, client: &Client, args: args::Template) -> Result<()> {
@@ -281,4 +289,22 @@ async fn power(
 ) -> Result<()> {
     let children = select(client, students).await?;
     control(app, client, &children, (action, None), verb).await
+}
+
+#[cfg(test)]
+mod test {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_passing_failure_does_not_move_a_class_s_dates_to_utc() {
+        let uses_utc =
+            |status: Status| counts_as_no_hours(&Error::from_status("show class", &status));
+        assert!(uses_utc(Status::not_found("no such class")));
+        assert!(uses_utc(Status::unimplemented("no such method")));
+        assert!(!uses_utc(Status::unavailable("no leader")));
+        assert!(!uses_utc(Status::resource_exhausted("too many calls")));
+        assert!(!uses_utc(Status::internal("a fault")));
+    }
 }
