@@ -326,7 +326,8 @@ impl Volumes {
         let path = self.path(id, "part");
         unless_absent(fs::remove_file(&path))?;
         crate::host::name_unnamed(file, &path)?;
-        // Freeing the old contents can take a second for each GiB. It begins when this is closed.
+        // Freeing the old contents can take a second for each GiB. Holding the file open moves that
+        // work from the rename to the blocking task below.
         let replaced = match File::open(self.file(id)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some(opened?),

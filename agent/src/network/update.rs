@@ -25,7 +25,8 @@ use crate::host::nft::{self, Element, Filled, Standing, Table};
 #[derive(Debug)]
 pub struct Installed {
     rules: Filled,
-    /// The generation with which `rules` were rendered. The kernel may have another.
+    /// The generation with which `rules` were rendered. The kernel has another if it had the same
+    /// rules already.
     generation: u32,
     /// This host's overlay address, and the table of the sources that the overlay accepts.
     sources: Option<(Ipv4Addr, Filled)>,
@@ -183,6 +184,7 @@ impl Installed {
             added.extend(new.iter().copied().map(overlay::host_source));
             commands.extend(sources.edit(&removed, &added));
         }
+        // When the rules are only extended, all that is flushed or deleted is an outdated mark.
         let is_cleanup = |command: &Value| extends_rules && command["add"].is_null();
         let (cleanup, commands) = commands.into_iter().partition(is_cleanup);
         Some(Transaction {
@@ -192,8 +194,8 @@ impl Installed {
         })
     }
 
-    /// Returns the commands that add new local ports, unless they need rules of their own. No flow
-    /// leads to a new port, so the generation stays.
+    /// Returns the commands that add new local ports, or `None` if they need rules of their own. No
+    /// flow leads to a new port, so the generation stays.
     fn extend_rules(&mut self, policy: &Policy<'_>) -> Option<Vec<Value>> {
         let rules = rules::table(policy, self.generation);
         match self.rules.has(&rules) {
@@ -306,11 +308,9 @@ impl Networks {
         else {
             return Ok(None);
         };
+        let only_edits_rules = !replaces_rules && !commands.is_empty();
         let mut changes = counted("rules", replaces_rules.into());
-        changes.extend(counted(
-            "elements",
-            (!replaces_rules && !commands.is_empty()).into(),
-        ));
+        changes.extend(counted("elements", only_edits_rules.into()));
         apply(&namespace, commands).await?;
         if replaces_rules {
             let translations = Translations::for_network(after.spec, installed.own());

@@ -99,7 +99,8 @@ impl Networks {
         let namespace = self.namespace(first.port.network_number);
         let gateways = Vec::from_iter(requests.iter().map(|request| request.port.gateway));
         let check = move || is_ready_for(gateways);
-        if !namespace.exists() || !namespace.run_async(check).await.map_err(fault)? {
+        let is_ready = namespace.exists() && namespace.run_async(check).await.map_err(fault)?;
+        if !is_ready {
             self.make_home(&first.port, policy).await?;
         }
         let peers = requests.iter().map(|request| {

@@ -76,8 +76,8 @@ async fn recent(admin: &Admin) -> io::Result<BTreeMap<String, bool>> {
     Ok(visits.collect())
 }
 
-/// Returns those of the visits that have lost their access. It fails if every connected controller
-/// does. Without a connection, the visits go on, and the session reports the cause.
+/// Returns those of the visits that have lost their access. It fails if controllers are connected
+/// but none can tell. Without a connection, the visits go on, and the session reports the cause.
 async fn ask_controllers(controllers: &Controllers, visits: &[String]) -> io::Result<Vec<String>> {
     let mut last_cause = None;
     for (_, channel) in controllers.connected_now() {

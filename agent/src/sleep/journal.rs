@@ -88,7 +88,8 @@ impl Journal {
         self.earlier
             .retain(|entry| entry.sequence > orders.acknowledged);
         self.orders = orders;
-        // An older data directory lacks the latest release, and a grant has undone the one that it has.
+        // A journal from an older copy of the data directory may lack the latest release. Without
+        // one, the VM could wake although the leader has given its room away.
         if self.orders.without_room && self.last.is_asleep && !self.lacks_room() {
             self.add_release(now_ms);
         }

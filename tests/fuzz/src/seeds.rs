@@ -20,10 +20,10 @@ pub fn history() -> Vec<(u64, Vec<u8>)> {
     let entries = HISTORY
         .lines()
         .filter_map(|line| line.strip_prefix("entry "));
-    let parted = entries.filter_map(|line| line.split_once(' '));
-    let read =
-        parted.filter_map(|(index, digits)| Some((index.parse().ok()?, hex::decode(digits).ok()?)));
-    read.collect()
+    entries
+        .filter_map(|line| line.split_once(' '))
+        .filter_map(|(index, digits)| Some((index.parse().ok()?, hex::decode(digits).ok()?)))
+        .collect()
 }
 
 /// Returns the snapshot from the middle of the golden log.

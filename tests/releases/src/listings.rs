@@ -112,7 +112,7 @@ const VOLATILE: [&str; 36] = [
     ".children[].instances[].reason",
     ".children[].instances[].reason_code",
     ".children[].instances[].revision",
-    // It has the controller's port.
+    // The URL has the controller's port.
     ".children[].people[].invitation_url",
     // The fixtures lack large files, which the leader soon notices.
     ".images[].damaged",

@@ -124,7 +124,7 @@ impl Programs {
         Ok(())
     }
 
-    /// A program that builds from the release's sources.
+    /// Returns a command for a program that builds from the release's sources.
     fn builder(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.source).env_remove("PROTOC");

@@ -24,8 +24,8 @@ impl LocalDriver {
             self.remove_guest(spec.instance).await?;
         }
         if is_incoming {
-            // A restored cluster may have placed the instance here before. The task of that sleep
-            // would take the arriving VM for awake, and overwrite its journal.
+            // A restored cluster may have placed the instance here before. That placement's sleep
+            // task would treat the arriving VM as awake, and overwrite its journal.
             self.sleepers.forget(spec.instance);
         }
         let mut slot = self.slot(spec.instance).await;

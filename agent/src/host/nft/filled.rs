@@ -82,7 +82,8 @@ impl Filled {
     }
 
     /// Returns the commands that lead to these rules, if they only have more elements in their small
-    /// sets and maps, and more rules in `unordered_chain`. Otherwise nothing is changed.
+    /// sets and maps, and more rules in `unordered_chain`. Otherwise it returns `None`, and keeps the
+    /// current rules.
     pub fn extend_rules(&mut self, rules: &Table, unordered_chain: &str) -> Option<Vec<Value>> {
         let mut installed = self.rules.content().peekable();
         let mut commands = Vec::new();
@@ -163,6 +164,7 @@ impl Table {
         self.marks.iter().any(adds)
     }
 
+    /// Returns the table's commands without those of its marks.
     fn content(&self) -> impl Iterator<Item = &Value> {
         self.commands
             .iter()

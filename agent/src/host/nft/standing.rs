@@ -133,7 +133,7 @@ impl Standing {
 
     /// Whether the table is installed with this content.
     pub(super) fn is(&self, table: &Table) -> bool {
-        // An extended table has two hashes until its old one is removed.
+        // An extended table keeps its old hash for a while, although that content is gone.
         let chains = self.chains(table.family, &table.name);
         let hash_count = chains
             .filter(|chain| chain.starts_with(MARK_PREFIX))

@@ -79,7 +79,7 @@ fn open_direct(file: &File) -> io::Result<Option<File>> {
 pub struct Unpacker {
     decompressor: Decompressor<'static>,
     stored: Vec<u8>,
-    /// It has room for a chunk after its first aligned address.
+    /// The decompressed chunk. It starts at the first aligned address of this buffer.
     plain: Vec<u8>,
 }
 

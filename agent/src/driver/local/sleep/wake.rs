@@ -171,7 +171,8 @@ impl SleepTask<'_> {
         if slot.running().is_some() {
             driver.end_processes(&mut slot, self.id).await?;
         }
-        // A VM that releases its room can move asleep, and a restored cluster may not know of that.
+        // A VM that releases its room can move asleep, and a restored cluster may not know of the
+        // move. The new mark tells these disks from the copies on the other host.
         if self.status.borrow().journal.orders.releases {
             let volumes = disks.iter().map(|disk| &disk.spec);
             lineages::extend(driver.local_files(Some(&record.spec), volumes)).await?;

@@ -90,11 +90,10 @@ impl<'a> Mirrors<'a> {
                 self.execute("block-dirty-bitmap-disable", bitmap(&self.nodes[number]))
                     .await?;
                 self.scanning.remove(&number);
-                let early_bytes = early_writes(self.control)
-                    .await?
-                    .remove(&self.nodes[number]);
-                self.untouched
-                    .extend((early_bytes == Some(0)).then_some(number));
+                let early_bytes = early_writes(self.control).await?;
+                if early_bytes.get(&self.nodes[number]) == Some(&0) {
+                    self.untouched.insert(number);
+                }
             }
         }
         let sum = |key| {
@@ -114,7 +113,7 @@ impl<'a> Mirrors<'a> {
                 .await?;
         }
         self.concluded().await?;
-        // Each further command prolongs the guest's pause by milliseconds.
+        // Without early writes, copying them would only prolong the guest's pause by milliseconds.
         if self.untouched.len() == self.nodes.len() {
             return Ok(());
         }

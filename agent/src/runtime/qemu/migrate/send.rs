@@ -120,7 +120,7 @@ impl Qemu {
             sender
                 .send_until_paused(target, mirrored(record, disks))
                 .await?;
-            // A paused guest opens no connection, so they are listed while the rest is sent.
+            // A paused guest opens no connection, so its flows are listed while the rest is sent.
             let (sent, flows) = tokio::join!(sender.send_rest(), self.flows_of(&record.spec.port));
             sent.map(|()| flows)
         };

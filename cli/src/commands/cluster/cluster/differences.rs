@@ -135,7 +135,7 @@ fn advice_on_unknown(
         );
         return (finding, Vec::new());
     }
-    // An unknown instance has the project of its network.
+    // An unknown instance gets its project from its network, unless that is unknown too.
     if !is_volume && difference.project_name.is_empty() {
         let finding = format!(
             "{subject} is unknown, and so is its network; stop it and keep its disk as a volume"

@@ -60,7 +60,7 @@ fn failure(name: impl Into<String>, error: &Error) -> Check {
 }
 
 /// Runs the proof, and deletes its project also after an error or a signal. It fails only if a second
-/// signal ends that too.
+/// signal interrupts the deletion.
 pub async fn check(
     app: &App,
     client: &Client,

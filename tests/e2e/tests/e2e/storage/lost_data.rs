@@ -120,8 +120,8 @@ fn a_host_without_its_data_starts_nothing_until_the_data_is_back() -> Result<()>
         "its backup later of",
     )?;
     // Without its volume, the instance is in the plan, and so is its root disk.
-    let (volumes, aside) = (data.join("volumes"), cloud.scratch());
-    let (volumes, aside) = (volumes.display(), aside.display());
+    let volumes = data.join("volumes").display().to_string();
+    let aside = cloud.scratch().display().to_string();
     let preview = "node recover node-1 --dry-run";
     shell(&format!("mv {volumes}/*.raw {aside}"))?;
     shows(cloud, preview, "older copy on the host")?;

@@ -204,7 +204,7 @@ fn an_old_vm_moves_live(cluster: &Cluster, before: &Before) -> Result<()> {
 fn an_old_vm_gets_a_running_copy(cluster: &Cluster, before: &Before) -> Result<()> {
     cluster.ctl("clone vm-2 copy --memory")?;
     ensure_same("its name", &cluster.ssh("copy", "hostname")?, "copy\n")?;
-    // No boot starts the web server.
+    // A boot would not start the web server, so the page shows that the copy has the memory.
     let page = cluster.ssh("copy", "wget -qO- http://127.0.0.1:8080/")?;
     ensure_same("its page", &page, "welcome\n")?;
     let source_boot = cluster.ssh("vm-2", BOOT)?;

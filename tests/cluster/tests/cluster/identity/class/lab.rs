@@ -106,7 +106,7 @@ fn a_student_who_swaps_a_server_gains_no_quota_and_holds_nobody_up() -> Result<(
     teacher.await_output(&format!("{SHOW} {BO}"), "2 running", 1)?;
     assert_eq!(ann.json("project show")?["quota"], quota);
 
-    // This has the name of the server of a class without a lab.
+    // Nor does it help to name an instance `server`, as in a class without a lab.
     ann.ok("delete own --wait")?;
     ann.ok("lab delete lab --yes")?;
     ann.await_output("list", "lab-router", 0)?;
@@ -220,7 +220,7 @@ fn the_retry_of_an_interrupted_reset_resets_each_server_once() -> Result<()> {
     let epoch = number(&router(&ann)?["placement_epoch"])?;
     retry_after_a_crash(&cloud, &teacher, "class reset os --discard --yes")?;
     assert_eq!(number(&router(&ann)?["placement_epoch"])?, epoch + 1);
-    // Its two steps replace the disks and end the reset.
+    // The second reset adds two events: one replaces the disks, and one ends the reset.
     assert_eq!(school::count_events(&cloud, "lab.reset")?, 3);
     Ok(())
 }

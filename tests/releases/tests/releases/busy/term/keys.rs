@@ -96,7 +96,7 @@ pub fn the_secret_is_replaced(cluster: &Cluster, _: &Before) -> Result<()> {
     ensure_same("its host key", &host_key()?, &old_host_key)
 }
 
-/// Their directories now have files of both releases.
+/// By now, the directories of the agents and controllers have files of both releases.
 pub fn all_processes_start_again(cluster: &Cluster, _: &Before) -> Result<()> {
     let running = boots(cluster)?;
     let nodes = ["node-1", "node-2"].map(String::from);
