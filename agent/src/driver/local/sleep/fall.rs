@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nube_types::sleep::CPU_PERCENT_DEFAULT;
 use tokio::time::{Instant, sleep};
 
@@ -47,6 +48,17 @@ struct CpuReading {
     taken_at: Instant,
     /// The user and system time of the instance's cgroup.
     total: Duration,
+}
+
+/// Refuses the sleep of a VM that runs on a deleted file, because its QEMU has the last copy.
+fn check_not_deleted(disk_files: &[PathBuf]) -> Result<()> {
+    for file in disk_files {
+        ensure!(
+            file.try_exists()?,
+            "the file of one of its disks was deleted on its host; copy the data out before it stops"
+        );
+    }
+    Ok(())
 }
 
 impl SleepTask<'_> {
@@ -292,6 +304,10 @@ impl SleepTask<'_> {
     ) -> Result<()> {
         let qemu = &self.driver.qemu;
         let saved = qemu.describe(record, live).await?;
+        let disks = self.driver.host.volumes.disks_of(self.id)?;
+        let volumes = disks.iter().map(|disk| &disk.spec);
+        let disk_files = self.driver.local_files(Some(&record.spec), volumes);
+        check_not_deleted(&disk_files)?;
         // A tap that nobody has open loses its frames.
         let taps = live.taps()?;
         if saved.has_guest_agent {
@@ -299,7 +315,12 @@ impl SleepTask<'_> {
         }
         // Without a journal, the next agent would not look for a paused VM.
         self.store(slot).await?;
-        let saving = qemu.save(record, live, saved, self.store_key()?);
+        let key = self.store_key()?;
+        let saving = async {
+            let saved = qemu.save(record, live, saved, key).await?;
+            // A save can take minutes, in which a file may be deleted.
+            check_not_deleted(&disk_files).map(|()| saved)
+        };
         if let Some(interrupted) = self.save(slot, saving, held).await.transpose() {
             self.cancel_save(slot).await;
             held.replay();

@@ -164,3 +164,32 @@ fn a_full_disk_prevents_a_sleep_and_loses_nothing() -> Result<()> {
         cloud.verify_bill()
     })
 }
+
+#[test]
+#[ignore = "suite compute"]
+fn a_vm_on_a_deleted_file_stays_awake() -> Result<()> {
+    let cloud = &cluster(1)?;
+    let vm = Server::launch(cloud, "vm", "micro --cold")?;
+    let qemu = guest_of(&vm.id)?;
+    let disk = shell(&format!(
+        "ls {}/node-1/data/instances/*{}/root-*.qcow2",
+        cloud.dir().display(),
+        vm.id.trim_start_matches("i-")
+    ))?;
+    let disk = std::path::Path::new(disk.trim());
+    // The agent cannot tell this from a deletion, and the test can undo it.
+    let aside = disk.with_file_name("aside");
+    std::fs::rename(disk, &aside)?;
+    vm.ctl("update --sleep-after 10s --sleep-cpu 90")?;
+    vm.await_text("problem", "was deleted on its host")?;
+    cloud.until("the controller refuses too", || {
+        refuses(cloud, "sleep vm", "cloudctl stop vm --force")
+    })?;
+    vm.counts_on()?;
+    assert_eq!(guest_of(&vm.id)?, qemu);
+
+    std::fs::rename(&aside, disk)?;
+    cloud.until("it may sleep again", || vm.ctl("sleep"))?;
+    vm.await_asleep()?;
+    vm.counts_on()
+}
