@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nube_os::problem::{Effect, Problem};
+use nube_types::InstanceId;
 
 /// Most work is retried within seconds, and a failure that a retry cures is no problem.
 const TOLERATED: Duration = Duration::from_secs(10);
@@ -19,35 +20,60 @@ pub struct Work {
     pub advice: &'static str,
 }
 
-/// Each failing check, with the time of its first failure and its latest problem.
+struct Failure {
+    /// The time of the first attempt that failed.
+    since: Instant,
+    /// What the latest attempt has found.
+    problem: Problem,
+    /// The guests that the problem is about, if it is about any.
+    guests: Vec<InstanceId>,
+}
+
+/// The failing checks, by name.
 #[derive(Default)]
-struct Failures(BTreeMap<&'static str, (Instant, Problem)>);
+struct Failures(BTreeMap<&'static str, Failure>);
 
 static FAILURES: Mutex<Failures> = Mutex::new(Failures(BTreeMap::new()));
 
 impl Failures {
-    fn track(&mut self, work: Work, cause: Option<String>, now: Instant) {
+    fn track(&mut self, work: Work, cause: Option<String>, guests: &[InstanceId], now: Instant) {
         let before = self.0.remove(work.check);
         let Some(cause) = cause else {
             return;
         };
         if before
             .as_ref()
-            .is_none_or(|(_, problem)| problem.cause != cause)
+            .is_none_or(|before| before.problem.cause != cause)
         {
             tracing::warn!(check = work.check, "{cause}");
         }
-        let since = before.map_or(now, |(since, _)| since);
+        let since = before.map_or(now, |before| before.since);
         let problem = Problem::new(work.check, work.effect, cause).advise(work.advice, []);
-        self.0.insert(work.check, (since, problem));
+        let failure = Failure {
+            since,
+            problem,
+            guests: guests.to_vec(),
+        };
+        self.0.insert(work.check, failure);
     }
 
     fn lasting(&self, now: Instant) -> Vec<Problem> {
+        let lasting = self.0.values().filter(|failure| failure.is_lasting(now));
+        lasting.map(|failure| failure.problem.clone()).collect()
+    }
+
+    fn lasting_guests(&self, work: Work, now: Instant) -> Vec<InstanceId> {
         let lasting = self
             .0
-            .values()
-            .filter(|(since, _)| now - *since >= TOLERATED);
-        lasting.map(|(_, problem)| problem.clone()).collect()
+            .get(work.check)
+            .filter(|failure| failure.is_lasting(now));
+        lasting.map_or_else(Vec::new, |failure| failure.guests.clone())
+    }
+}
+
+impl Failure {
+    fn is_lasting(&self, now: Instant) -> bool {
+        now - self.since >= TOLERATED
     }
 }
 
@@ -55,7 +81,21 @@ impl Failures {
 pub fn track<T>(work: Work, result: &Result<T, impl Display>) {
     let cause = result.as_ref().err().map(ToString::to_string);
     let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
-    failures.track(work, cause, Instant::now());
+    failures.track(work, cause, &[], Instant::now());
+}
+
+/// Records the guests that a check objects to. An empty list ends the problem.
+pub fn track_guests(work: Work, cause: &str, guests: &[InstanceId]) {
+    let ids = Vec::from_iter(guests.iter().map(InstanceId::to_string)).join(", ");
+    let cause = (!guests.is_empty()).then(|| format!("{cause}: {ids}"));
+    let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+    failures.track(work, cause, guests, Instant::now());
+}
+
+/// Returns the guests of [`track_guests`], if their problem is among the [`lasting`] ones.
+pub fn lasting_guests(work: Work) -> Vec<InstanceId> {
+    let failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+    failures.lasting_guests(work, Instant::now())
 }
 
 /// Returns the problems of the work that has been failing for at least `TOLERATED`.
@@ -77,11 +117,23 @@ mod test {
         };
         let begun = Instant::now();
         let mut failures = Failures::default();
-        failures.track(work, Some("busy".to_owned()), begun);
-        failures.track(work, Some("denied".to_owned()), begun + TOLERATED / 2);
+        failures.track(work, Some("busy".to_owned()), &[], begun);
+        let guests = [InstanceId(7)];
+        failures.track(
+            work,
+            Some("denied".to_owned()),
+            &guests,
+            begun + TOLERATED / 2,
+        );
         assert_eq!(failures.lasting(begun + TOLERATED / 2), []);
         assert_eq!(failures.lasting(begun + TOLERATED)[0].cause, "denied");
-        failures.track(work, None, begun + TOLERATED);
+        assert!(
+            failures
+                .lasting_guests(work, begun + TOLERATED / 2)
+                .is_empty()
+        );
+        assert_eq!(failures.lasting_guests(work, begun + TOLERATED), guests);
+        failures.track(work, None, &[], begun + TOLERATED);
         assert_eq!(failures.lasting(begun + 2 * TOLERATED), []);
     }
 }

@@ -20,6 +20,7 @@ use crate::host::changes::Changes;
 use crate::host::pci::Pci;
 use crate::host::{blocking, conntrack_table, uid};
 use crate::runtime::qemu::cpu::Prober;
+use crate::session::data::task::DELETED_FILES;
 
 /// Between two checks when nothing has happened; iptables-legacy sends no events.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -147,12 +148,16 @@ impl Health {
                 .map(Into::into)
                 .chain(self.starts.problems())
                 .collect();
+            let guests = failure::lasting_guests(DELETED_FILES);
+            let on_deleted_files = Vec::from_iter(guests.iter().map(|id| id.0));
             hello.send_if_modified(|hello| {
                 for new in problems.iter().filter(|new| !hello.problems.contains(new)) {
                     tracing::warn!(check = new.check, fix = ?new.commands, "{}", new.cause);
                 }
                 let before = std::mem::replace(&mut hello.problems, problems);
-                before != hello.problems
+                let guests_before =
+                    std::mem::replace(&mut hello.on_deleted_files, on_deleted_files);
+                before != hello.problems || guests_before != hello.on_deleted_files
             });
             tokio::time::sleep(PUBLISH_EVERY).await;
         }

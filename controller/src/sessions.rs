@@ -44,6 +44,8 @@ pub struct HostHealth {
     pub silent_peers: Vec<String>,
     /// The networks that the host has confirmed to be cut off for an exam.
     pub cut_off_networks: BTreeSet<NetworkId>,
+    /// The instances that the host lists as running on a disk whose file was deleted.
+    pub on_deleted_files: Vec<InstanceId>,
     /// This is `None` until the agent has listed its devices.
     pub pci_devices: Option<Vec<nube_proto::v1::PciDevice>>,
 }

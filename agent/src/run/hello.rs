@@ -71,6 +71,7 @@ pub(super) fn hello(
         problems: Vec::new(),
         silent_peers: Vec::new(),
         cut_off_networks: Vec::new(),
+        on_deleted_files: Vec::new(),
         processor: crate::host::fingerprint::processor_digest(),
         // Filled in once KVM works.
         host_cpu_features: String::new(),

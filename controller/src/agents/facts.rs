@@ -23,6 +23,8 @@ use crate::sessions::HostHealth;
 const LISTED_MAX: usize = 16;
 /// No host has this many networks, so the limit only bounds what a faulty agent sends.
 const CUT_OFF_NETWORKS_MAX: usize = 16_384;
+/// No host has this many guests either.
+const ON_DELETED_FILES_MAX: usize = 16_384;
 const DRIVERS_MAX: usize = 8;
 /// Each virtual function of a network card counts as a device.
 const PCI_DEVICES_MAX: usize = 256;
@@ -171,6 +173,13 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
             .take(CUT_OFF_NETWORKS_MAX)
             .copied()
             .map(nube_types::NetworkId)
+            .collect(),
+        on_deleted_files: hello
+            .on_deleted_files
+            .iter()
+            .take(ON_DELETED_FILES_MAX)
+            .copied()
+            .map(nube_types::InstanceId)
             .collect(),
         overlay_address: text(&hello.overlay_address),
         silent_peers: hello

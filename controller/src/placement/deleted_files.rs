@@ -1,5 +1,5 @@
 //! The guests that run on a disk whose file was deleted. Its data lasts only while they run. A host
-//! reports them as a problem, whose cause lists their ids.
+//! lists them in its `Hello`, and also reports a problem whose cause has the first of their ids.
 
 use nube_proto::v1::HostProblem;
 use nube_state::billing::account::project_name;
@@ -7,43 +7,37 @@ use nube_state::storage::volume::{self, Phase};
 use nube_state::{DesiredState, Instance, State, Volume};
 use nube_types::{InstanceId, NodeId};
 
-/// The name that agents give the problem.
-const CHECK: &str = "deleted disks";
-
-/// Returns the instances that a problem lists. A host is believed only about its own.
-fn listed<'a>(state: &'a State, node: NodeId, problem: &HostProblem) -> Vec<&'a Instance> {
-    if problem.check != CHECK {
-        return Vec::new();
-    }
-    let words = problem.cause.split([' ', ',']);
-    words
-        .filter_map(|word| state.instances.get(&word.parse::<InstanceId>().ok()?))
+/// Returns the instances with these ids. A host is believed only about its own.
+fn listed<'a>(state: &'a State, node: NodeId, ids: &[InstanceId]) -> Vec<&'a Instance> {
+    ids.iter()
+        .filter_map(|id| state.instances.get(id))
         .filter(|instance| instance.node == node)
         .collect()
 }
 
-/// Returns the instances that run on deleted files, according to their host's problems.
-pub fn users<'a>(state: &'a State, node: NodeId, problems: &[HostProblem]) -> Vec<&'a Instance> {
+/// Returns the instances that run on deleted files, according to their host's list of `ids`.
+pub fn users<'a>(state: &'a State, node: NodeId, ids: &[InstanceId]) -> Vec<&'a Instance> {
     // A host also lists an instance that cannot attach a volume because its file is gone.
     let fails_to_attach =
         |volume: &Volume| volume.phase() == Some(Phase::Attaching) && !volume.problem.is_empty();
-    problems
-        .iter()
-        .flat_map(|problem| listed(state, node, problem))
+    listed(state, node, ids)
+        .into_iter()
         .filter(|instance| instance.desired == DesiredState::Running)
         .filter(|instance| !volume::of_instance(state, instance.id).any(fails_to_attach))
         .collect()
 }
 
-/// Returns a host's problems, with `PROJECT/NAME` in place of the id of each such instance.
-pub fn with_names(state: &State, node: NodeId, mut problems: Vec<HostProblem>) -> Vec<HostProblem> {
-    for problem in &mut problems {
-        for instance in listed(state, node, problem) {
-            let name = format!(
-                "{}/{}",
-                project_name(state, instance.project),
-                instance.name
-            );
+/// Returns a host's problems, with `PROJECT/NAME` in place of each of these `ids`.
+pub fn with_names(
+    state: &State,
+    node: NodeId,
+    ids: &[InstanceId],
+    mut problems: Vec<HostProblem>,
+) -> Vec<HostProblem> {
+    for instance in listed(state, node, ids) {
+        let project = project_name(state, instance.project);
+        let name = format!("{project}/{}", instance.name);
+        for problem in &mut problems {
             problem.cause = problem.cause.replace(&instance.id.to_string(), &name);
         }
     }
@@ -66,13 +60,13 @@ mod test {
         let db = cluster.launch("db", 1, NETWORK, &[]);
         let intact = cluster.launch("intact", 1, NETWORK, &[]);
         let elsewhere = cluster.launch("elsewhere", 2, NETWORK, &[]);
+        let ids = vec![db, elsewhere];
         let problems = vec![HostProblem {
-            check: CHECK.to_owned(),
             cause: format!("deleted: {db}, {elsewhere}"),
             ..HostProblem::default()
         }];
         let state = &cluster.state;
-        let named = with_names(state, NodeId(1), problems.clone());
+        let named = with_names(state, NodeId(1), &ids, problems);
         assert_eq!(named[0].cause, format!("deleted: default/db, {elsewhere}"));
 
         let power = |instance, action, force| {
@@ -84,7 +78,7 @@ mod test {
                 by_name: false,
             })
         };
-        let check = |command: Command| shutdown::check(state, &command, |_| problems.clone());
+        let check = |command: Command| shutdown::check(state, &command, |_| ids.clone());
         for command in [
             power(db, PowerAction::Stop, false),
             power(db, PowerAction::Reboot, false),

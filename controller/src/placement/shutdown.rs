@@ -3,13 +3,12 @@
 //! A sleeping VM is woken for a clean shutdown, and loses its power when the grace period ends. Without
 //! room it cannot wake, so such a stop would discard its memory and its unwritten data.
 
-use nube_proto::v1::HostProblem;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::compute::lab::{self, change::LabEdit};
 use nube_state::compute::room::grant;
 use nube_state::{Command, DesiredState, Instance, State};
-use nube_types::NodeId;
+use nube_types::{InstanceId, NodeId};
 use tonic::Status;
 
 use super::deleted_files;
@@ -60,7 +59,7 @@ fn interrupted_by<'a>(state: &'a State, command: &Command) -> Option<&'a Instanc
 pub fn check(
     state: &State,
     command: &Command,
-    problems_of: impl Fn(NodeId) -> Vec<HostProblem>,
+    on_deleted_files: impl Fn(NodeId) -> Vec<InstanceId>,
 ) -> Result<(), Status> {
     let stopping = stopped_by(state, command);
     if let Some(instance) = stopping
@@ -75,7 +74,7 @@ pub fn check(
         return Err(status::precondition("CONFLICT", text));
     }
     for instance in stopping.into_iter().chain(interrupted_by(state, command)) {
-        let users = deleted_files::users(state, instance.node, &problems_of(instance.node));
+        let users = deleted_files::users(state, instance.node, &on_deleted_files(instance.node));
         if users.iter().any(|user| user.id == instance.id) {
             let name = &instance.name;
             let text = format!(

@@ -20,7 +20,7 @@ const MARKING: Work = Work {
     effect: Effect::Degraded,
     advice: "check the agent's data directory; an older copy of it would not be noticed",
 };
-const DELETED_FILES: Work = Work {
+pub const DELETED_FILES: Work = Work {
     check: "deleted disks",
     effect: Effect::Degraded,
     advice: "have their owners copy the data out now, because it is gone when the guests stop",
@@ -110,12 +110,6 @@ impl<D: Driver> Task<D> {
 
 /// Tells the operator of the guests that run on deleted files.
 pub fn track_deleted_files(instances: &[InstanceId]) {
-    let ids = Vec::from_iter(instances.iter().map(InstanceId::to_string)).join(", ");
-    let result = match instances {
-        [] => Ok(()),
-        _ => Err(format!(
-            "these guests run on disks whose files were deleted: {ids}"
-        )),
-    };
-    failure::track(DELETED_FILES, &result);
+    let cause = "these guests run on disks whose files were deleted";
+    failure::track_guests(DELETED_FILES, cause, instances);
 }

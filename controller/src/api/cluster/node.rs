@@ -41,7 +41,12 @@ impl Service {
     fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
         let health = self.context.agents.health(node.facts.id);
         let mut message = convert::node(state, node);
-        let problems = deleted_files::with_names(state, node.facts.id, health.problems);
+        let problems = deleted_files::with_names(
+            state,
+            node.facts.id,
+            &health.on_deleted_files,
+            health.problems,
+        );
         message.problems.extend(problems);
         message.capabilities = health.capabilities;
         for reported in health.pci_devices.unwrap_or_default() {

@@ -176,8 +176,8 @@ impl Attempt<'_> {
             (self.command)(state).and_then(|command| self.unless_suspended(state, command));
         let command = command.and_then(|command| {
             lessons::check(state, self.permit.project, &command)?;
-            let problems_of = |node| self.context.agents.health(node).problems;
-            shutdown::check(state, &command, problems_of).map(|()| command)
+            let on_deleted_files = |node| self.context.agents.health(node).on_deleted_files;
+            shutdown::check(state, &command, on_deleted_files).map(|()| command)
         });
         let command =
             command.inspect(|command| crate::api::warning::if_revocation_waits(state, command));

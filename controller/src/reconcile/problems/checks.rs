@@ -57,7 +57,8 @@ pub fn run(context: &Context, state: &State, heartbeat_error: Option<&str>) -> F
                 .push(outage);
         }
     }
-    let deleted = data::deleted_file_findings(state, |node| context.agents.health(node).problems);
+    let deleted =
+        data::deleted_file_findings(state, |node| context.agents.health(node).on_deleted_files);
     let missing = data::project_findings(state).chain(data::parent_findings(state));
     for (project, finding) in missing.chain(deleted) {
         findings.entry(Some(project)).or_default().push(finding);
@@ -119,8 +120,13 @@ fn is_on_silent_host(state: &State, instance: &Instance) -> bool {
 /// object to, because a cluster may have very many.
 fn load(context: &Context, state: &State) -> Load {
     let with_problems = |host: &nube_state::Node| {
-        let reported = context.agents.health(host.facts.id).problems;
-        let reported = deleted_files::with_names(state, host.facts.id, reported);
+        let health = context.agents.health(host.facts.id);
+        let reported = deleted_files::with_names(
+            state,
+            host.facts.id,
+            &health.on_deleted_files,
+            health.problems,
+        );
         v1::Node {
             problems: [reported, convert::room::problems(host)].concat(),
             ..convert::node(state, host)

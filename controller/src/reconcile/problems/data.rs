@@ -1,14 +1,13 @@
 //! The problems of missing and deleted disks, of stray copies, and of servers that could not be restored.
 
 use nube_present::health::{Check, upkeep};
-use nube_proto::v1::HostProblem;
 use nube_state::billing::account::project_name;
 use nube_state::cluster::problem::{Finding, Severity};
 use nube_state::storage::backup::{Origin, protection};
 use nube_state::storage::restore::recovery;
 use nube_state::storage::{loss, stray};
 use nube_state::{DesiredState, HostFailurePolicy, Instance, State};
-use nube_types::{NodeId, ProjectId};
+use nube_types::{InstanceId, NodeId, ProjectId};
 
 use crate::placement::deleted_files;
 
@@ -114,10 +113,10 @@ pub fn parent_findings(state: &State) -> impl Iterator<Item = (ProjectId, Findin
 /// Returns a finding for each server that runs on a deleted file.
 pub fn deleted_file_findings(
     state: &State,
-    problems_of: impl Fn(NodeId) -> Vec<HostProblem>,
+    on_deleted_files: impl Fn(NodeId) -> Vec<InstanceId>,
 ) -> Vec<(ProjectId, Finding)> {
     let hosts = state.hosts().map(|host| host.facts.id);
-    let users = hosts.flat_map(|node| deleted_files::users(state, node, &problems_of(node)));
+    let users = hosts.flat_map(|node| deleted_files::users(state, node, &on_deleted_files(node)));
     let with_finding = |instance: &Instance| {
         let finding = Finding {
             name: format!("deleted disk of {}", instance.name),
@@ -141,12 +140,7 @@ mod test {
     fn the_owner_of_a_server_on_a_deleted_file_is_warned() {
         let mut cluster = ClusterFixture::new();
         let id = cluster.launch("db", 1, NETWORK, &[]);
-        let problem = HostProblem {
-            check: "deleted disks".to_owned(),
-            cause: format!("these guests run on disks whose files were deleted: {id}"),
-            ..HostProblem::default()
-        };
-        let findings = deleted_file_findings(&cluster.state, |_| vec![problem.clone()]);
+        let findings = deleted_file_findings(&cluster.state, |_| vec![id]);
         let names = findings
             .iter()
             .map(|(project, finding)| (*project, finding.name.as_str()));
