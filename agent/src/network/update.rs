@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
-use nube_types::InstanceId;
+use nube_types::{InstanceId, SecurityGroupId};
 use serde_json::{Value, json};
 
 use super::apply::counted;
@@ -63,7 +63,7 @@ impl Installed {
         let ports = || policy.spec.ports.values();
         let named = groups::named(policy.spec);
         let members: Vec<_> = ports()
-            .flat_map(|port| groups::members(&named, port))
+            .flat_map(|port| rule_elements(&named, port))
             .collect();
         let generation = rand::random();
         let (rules, whole) = Filled::new(rules::table(policy, generation), &members);
@@ -141,7 +141,7 @@ impl Installed {
         HostChanges { gone, new }: &HostChanges,
     ) -> Option<Transaction> {
         let named = groups::named(after.spec);
-        let (removed, added) = elements(ports, |port| groups::members(&named, port));
+        let (removed, added) = elements(ports, |port| rule_elements(&named, port));
         let settings = |spec: &NetworkSpec| NetworkSpec {
             ports: spec::Ports::new(),
             ..spec.clone()
@@ -223,6 +223,19 @@ impl Installed {
         Some(self.rules.replace_rules(rules))
     }
 
+    /// Returns the routes to the remote ports that are gone, or have another address now.
+    fn routes_to_former_ports(&self, ports: &[PortChange<'_>]) -> Plan {
+        let mut plan = Plan::default();
+        for (_, old, new) in ports {
+            if let Some((own, old)) = self.own().zip(*old)
+                && new.is_none_or(|new| new.address != old.address)
+            {
+                plan.add_port(own, old, None);
+            }
+        }
+        plan
+    }
+
     /// Returns the plan for only these instances and hosts.
     fn plan(&self, version: Version<'_>, ids: &BTreeSet<InstanceId>, hosts: &[Ipv4Addr]) -> Plan {
         let guests = ids
@@ -238,6 +251,17 @@ impl Installed {
         hosts.iter().for_each(|host| plan.add_host(*host));
         plan
     }
+}
+
+/// Returns a port's elements in the table of rules. No rule names a remote port, so its address counts
+/// in the table's hash. Otherwise [`Networks::apply`] would start no generation when the port is gone,
+/// and its flows would reach the next local port with that address.
+fn rule_elements(named: &BTreeSet<SecurityGroupId>, port: &NetworkPortSpec) -> Vec<Element> {
+    let mut elements = groups::members(named, port);
+    if !port.local {
+        elements.push(Element::only_in_sum(nft::word::text(port.address)));
+    }
+    elements
 }
 
 /// Returns whether accepted flows could now lead to a local guest whose groups they have not passed.
@@ -311,6 +335,8 @@ impl Networks {
         let only_edits_rules = !replaces_rules && !commands.is_empty();
         let mut changes = counted("rules", replaces_rules.into());
         changes.extend(counted("elements", only_edits_rules.into()));
+        // While the route to a former port exists, a packet could give its flow the new generation.
+        remove_routes(&namespace, installed.routes_to_former_ports(&ports)).await?;
         apply(&namespace, commands).await?;
         if replaces_rules {
             let translations = Translations::for_network(after.spec, installed.own());
@@ -341,6 +367,18 @@ impl Networks {
         apply(&namespace, cleanup).await?;
         Ok(Some(changes))
     }
+}
+
+/// These removals are not counted, because the later change of all routes repeats them.
+async fn remove_routes(namespace: &Namespace, plan: Plan) -> io::Result<()> {
+    if plan.routes.is_empty() {
+        return Ok(());
+    }
+    let remove = move || async move {
+        let nothing = Plan::default();
+        kernel::change(&plan, &nothing, &nothing).await
+    };
+    namespace.run_async(remove).await.map(drop)
 }
 
 async fn apply(namespace: &Namespace, commands: Vec<Value>) -> io::Result<()> {

@@ -14,6 +14,20 @@ pub struct Element {
     pub value: Value,
 }
 
+impl Element {
+    /// Returns an element of no set. It only counts in the sum, so a table without it differs.
+    pub fn only_in_sum(value: Value) -> Self {
+        Self {
+            set: String::new(),
+            value,
+        }
+    }
+
+    fn is_in_a_set(&self) -> bool {
+        !self.set.is_empty()
+    }
+}
+
 #[derive(Debug)]
 pub struct Filled {
     /// The table without the elements.
@@ -140,7 +154,7 @@ impl Filled {
     /// Returns one command for each set that these elements belong to.
     fn elements(&self, verb: &str, elements: &[Element]) -> Vec<Value> {
         let mut by_set = BTreeMap::<&str, Vec<Value>>::new();
-        for element in elements {
+        for element in elements.iter().filter(|element| element.is_in_a_set()) {
             by_set
                 .entry(&element.set)
                 .or_default()

@@ -117,6 +117,22 @@ fn equal_policies_are_equal_tables_and_others_are_not() {
     assert!(!rendered(&spec()).1.contains("lab"));
 }
 
+/// A table that is replaced gets a new generation, so no flow leads to the address's next port.
+#[test]
+fn the_table_differs_when_a_remote_port_has_left_its_address() {
+    let mut before = spec();
+    // Without rules that name the group, no set has the port's address.
+    before.groups.get_mut(&GROUP).expect("group").clear();
+    let (mark, commands) = rendered(&before);
+    assert!(!commands.contains("10.0.0.12"), "{commands}");
+    let mut deleted = before.clone();
+    deleted.ports.remove(&TWO);
+    assert_ne!(rendered(&deleted).0, mark);
+    let mut moved_here = before;
+    moved_here.ports.insert(TWO, port(12, OWN));
+    assert_ne!(rendered(&moved_here).0, mark);
+}
+
 #[test]
 fn each_address_comes_from_its_own_host() {
     let spec = spec();
