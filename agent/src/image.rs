@@ -51,8 +51,8 @@ pub trait Images: Sources {
     /// Returns the verified files of an image, and fetches those that are missing.
     fn ensure(&self, image: &ImageSpec) -> impl Future<Output = Result<ImageFiles, Error>> + Send;
 
-    /// Replaces the set of files that must not be evicted.
-    fn pin(&self, digests: BTreeSet<String>);
+    /// Replaces the files that must not be evicted. Each is a digest with its size in bytes.
+    fn pin(&self, files: BTreeMap<String, u64>);
 }
 
 /// The instance's owner sees these messages.
@@ -86,7 +86,8 @@ pub struct Cache<S> {
 
 #[derive(Default)]
 struct Shared {
-    pinned: BTreeSet<String>,
+    /// The size in bytes that each pinned file must have, by its digest.
+    pinned: BTreeMap<String, u64>,
     /// The format that each file's header has passed as, since the last download.
     inspected: BTreeMap<String, DiskFormat>,
     /// One lock per awaited file. If the fetching task is cancelled, the next waiter resumes its
@@ -226,7 +227,7 @@ impl<S: BlobSource> Cache<S> {
         let (pinned, fetching): (BTreeSet<_>, BTreeSet<_>) = {
             let shared = self.shared();
             (
-                shared.pinned.clone(),
+                shared.pinned.keys().cloned().collect(),
                 shared.fetching.keys().cloned().collect(),
             )
         };
@@ -299,16 +300,19 @@ impl<S: BlobSource> Images for Cache<S> {
         })
     }
 
-    fn pin(&self, digests: BTreeSet<String>) {
-        self.shared().pinned = digests;
+    fn pin(&self, files: BTreeMap<String, u64>) {
+        self.shared().pinned = files;
     }
 }
 
-pub fn digests(image: &ImageSpec) -> impl Iterator<Item = &String> {
-    let boot = image
-        .boot
-        .iter()
-        .flat_map(|boot| [&boot.kernel_sha256, &boot.initrd_sha256]);
-    let layer = image.layer.iter().map(|(sha256, _)| sha256);
-    std::iter::once(&image.disk_sha256).chain(boot).chain(layer)
+/// Returns the digest and the size in bytes of each file of an image.
+pub fn files(image: &ImageSpec) -> impl Iterator<Item = (String, u64)> {
+    let disk = (image.disk_sha256.clone(), image.disk_size_bytes);
+    let boot = image.boot.iter().flat_map(|boot| {
+        [
+            (boot.kernel_sha256.clone(), boot.kernel_size_bytes),
+            (boot.initrd_sha256.clone(), boot.initrd_size_bytes),
+        ]
+    });
+    std::iter::once(disk).chain(boot).chain(image.layer.clone())
 }

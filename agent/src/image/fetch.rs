@@ -164,7 +164,7 @@ fn hash_file(path: &Path) -> io::Result<(Sha256, u64)> {
 
 #[cfg(test)]
 mod test {
-    use std::collections::BTreeSet;
+    use std::collections::BTreeMap;
     use std::sync::{Arc, Mutex};
 
     use bytes::Bytes;
@@ -319,10 +319,13 @@ mod test {
         let unused = "2".repeat(64);
         fs::write(cache.path(&pinned), [0; 15]).expect("file");
         fs::write(cache.path(&unused), [0; 15]).expect("file");
-        cache.pin(BTreeSet::from([pinned.clone()]));
+        cache.pin(BTreeMap::from([(pinned.clone(), 15)]));
         cache.ensure(&raw(b"hello world")).await.expect("files");
         assert!(cache.path(&pinned).exists() && !cache.path(&unused).exists());
-        cache.pin(BTreeSet::from([pinned, raw(b"hello world").disk_sha256]));
+        cache.pin(BTreeMap::from([
+            (pinned, 15),
+            (raw(b"hello world").disk_sha256, 11),
+        ]));
         let large = 31;
         let name = "3".repeat(64);
         assert!(
@@ -333,7 +336,7 @@ mod test {
             cache.allocate(&name, large),
             Err(Error::Full { .. })
         ));
-        cache.pin(BTreeSet::from([name.clone()]));
+        cache.pin(BTreeMap::from([(name.clone(), large)]));
         assert!(
             cache.allocate(&name, large).is_ok(),
             "its space is reserved"
@@ -349,10 +352,18 @@ mod test {
         fs::write(cache.path(&used), b"hello World").expect("file");
         fs::write(cache.path(&unused), b"Unused").expect("file");
         fs::write(cache.path(&intact), b"intact").expect("file");
-        cache.pin(BTreeSet::from([used.clone()]));
+        cache.pin(super::super::files(&raw(b"hello world")).collect());
         cache.scrub().await.expect("everything is repaired");
         assert_eq!(fs::read(cache.path(&used)).expect("file"), b"hello world");
         assert!(!cache.path(&unused).exists());
         assert!(cache.path(&intact).exists());
+
+        for resized in ["hello", "hello world, again"] {
+            // A fetched file is read-only.
+            fs::remove_file(cache.path(&used)).expect("file");
+            fs::write(cache.path(&used), resized).expect("file");
+            cache.scrub().await.expect(resized);
+            assert_eq!(fs::read(cache.path(&used)).expect("file"), b"hello world");
+        }
     }
 }

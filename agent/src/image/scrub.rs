@@ -76,13 +76,13 @@ impl<S: BlobSource> Cache<S> {
 
     /// Fetches the file again if an instance needs it, and otherwise removes it.
     async fn replace_damaged(&self, sha256: &str) -> Result<(), Error> {
-        let path = self.path(sha256);
-        if !self.shared().pinned.contains(sha256) {
-            return Ok(unless_absent(fs::remove_file(path))?);
-        }
+        let pinned_bytes = self.shared().pinned.get(sha256).copied();
+        let Some(size_bytes) = pinned_bytes else {
+            return Ok(unless_absent(fs::remove_file(self.path(sha256)))?);
+        };
         let wanted = Wanted {
             sha256,
-            size_bytes: path.metadata()?.len(),
+            size_bytes,
             format: None,
         };
         let turn = self.download_lock(sha256);

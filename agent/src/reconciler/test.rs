@@ -52,7 +52,7 @@ struct Inside {
     /// Freezes the agent after this many verbs: killed in the middle.
     verbs_left: Option<usize>,
     ended: Option<mpsc::Sender<GuestEnded>>,
-    pinned: BTreeSet<String>,
+    pinned: BTreeMap<String, u64>,
     paused: watch::Sender<BTreeSet<InstanceId>>,
     clock: Option<Clock>,
 }
@@ -221,8 +221,8 @@ impl Images for Host {
         })
     }
 
-    fn pin(&self, digests: BTreeSet<String>) {
-        self.inside().pinned = digests;
+    fn pin(&self, files: BTreeMap<String, u64>) {
+        self.inside().pinned = files;
     }
 }
 

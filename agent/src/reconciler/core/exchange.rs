@@ -62,7 +62,7 @@ pub enum Input {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
     /// These files must stay in the cache; all others may go.
-    PinImages(BTreeSet<String>),
+    PinImages(BTreeMap<String, u64>),
     /// Write it durably, then reply with `Recorded`.
     WriteRecord(Box<Record>),
     /// Delete the record durably, if it exists, then reply with `Recorded`.

@@ -1,7 +1,7 @@
 //! What the core publishes: the state of each instance, what on this host belongs to no
 //! known instance, and which image files are in use.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use nube_proto::v1::{InstanceStage, InstanceState};
 use nube_types::InstanceId;
@@ -87,8 +87,8 @@ impl Core {
         let expected = self
             .expected()
             .flat_map(|spec| spec.media_images().chain([&spec.image]))
-            .flat_map(image::digests);
-        let mut pinned: BTreeSet<String> = expected.cloned().collect();
+            .flat_map(image::files);
+        let mut pinned: BTreeMap<String, u64> = expected.collect();
         pinned.extend(self.slots.index().files.keys().cloned());
         self.outputs.push(Output::PinImages(pinned));
     }

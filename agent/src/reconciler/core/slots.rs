@@ -25,8 +25,8 @@ pub struct Index {
     pub fenceable: BTreeSet<(u64, InstanceId)>,
     /// The instances without a desired state.
     pub unlisted: BTreeSet<InstanceId>,
-    /// How often each image file is needed.
-    pub files: BTreeMap<String, u32>,
+    /// How often each image file is needed, by its digest and its size in bytes.
+    pub files: BTreeMap<(String, u64), u32>,
     entries: BTreeMap<InstanceId, Entry>,
 }
 
@@ -35,7 +35,7 @@ pub struct Index {
 struct Entry {
     wake_at_ms: Option<u64>,
     lease_extension_ms: u64,
-    files: Vec<String>,
+    files: Vec<(String, u64)>,
 }
 
 impl Deref for Slots {
@@ -113,7 +113,7 @@ impl Index {
             .image
             .iter()
             .chain(desired_images.into_iter().flatten());
-        let files: Vec<String> = images.flat_map(image::digests).cloned().collect();
+        let files: Vec<_> = images.flat_map(image::files).collect();
         for file in &files {
             *self.files.entry(file.clone()).or_default() += 1;
         }
