@@ -33,6 +33,8 @@ pub const SUBCOMMAND: &str = "unpack";
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// Space for the file system's metadata.
 const TABLES_BYTES: u64 = 64 << 20;
+/// The largest block of the file system. It also has one inode for each block of this size.
+const BLOCK_BYTES: u64 = 4096;
 /// Where the subcommand mounts the file system, in a mount namespace of its own.
 const MOUNT_POINT: &str = "/tmp";
 /// The init of a system image. An application image has a configuration file instead.
@@ -83,8 +85,6 @@ async fn unpack_once(archive: &Path) -> io::Result<PathBuf> {
     if path.exists() {
         return Ok(path);
     }
-    // Twice the size, because small files take whole blocks.
-    let bytes = 2 * archive_bytes + TABLES_BYTES;
     // Not `part`, which is the extension of the image cache's unfinished downloads.
     let unfinished = archive.with_extension("unpacking");
     // A process of an agent that was killed may still write to this file. It keeps the
@@ -97,17 +97,30 @@ async fn unpack_once(archive: &Path) -> io::Result<PathBuf> {
     options.read(true).write(true).create_new(true);
     let target = options.mode(0o600).open(&unfinished)?;
     let file = target.try_clone()?;
-    let formatted = tokio::task::spawn_blocking(move || {
-        file.set_len(bytes)?;
-        // One inode per 4 KiB leaves room for many small files. A read-only image needs no journal.
-        disk::format(&file, &["-i", "4096", "-O", "^has_journal"])
-    });
+    // It is opened again, so that the helper still reads `source` from its start.
+    let measured = File::open(archive)?;
+    let formatted = tokio::task::spawn_blocking(move || format_for(&measured, &file));
     formatted.await.map_err(io::Error::other)??;
     unpack_in_helper(source, target.try_clone()?, queue.deadline).await?;
     target.sync_all()?;
     std::fs::rename(&unfinished, &path)?;
     path.parent().map_or(Ok(()), durable::sync_directory)?;
     Ok(path)
+}
+
+/// Creates an empty file system with room for the archive. What stays unused takes no space.
+fn format_for(archive: &File, target: &File) -> io::Result<()> {
+    // Raw entries are only headers, so a hostile archive takes no memory. The helper reports errors.
+    let mut reader = Archive::new(archive);
+    let headers = reader.entries_with_seek()?.raw(true);
+    let entry_count = headers.take_while(Result::is_ok).count() as u64;
+    // The smallest entry takes an inode and a whole block. The doubled size covers the inode tables,
+    // and the directories that the archive leaves out.
+    let content_bytes = 2 * archive.metadata()?.len() + entry_count * BLOCK_BYTES;
+    target.set_len(content_bytes + TABLES_BYTES)?;
+    // A read-only image needs no journal.
+    let bytes_per_inode = BLOCK_BYTES.to_string();
+    disk::format(target, &["-i", &bytes_per_inode, "-O", "^has_journal"])
 }
 
 /// Runs the hidden subcommand that unpacks `source` into the file system in `target`.
@@ -250,6 +263,8 @@ fn make_pipe(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod test {
+    use std::os::unix::fs::FileExt;
+
     use tar::{Builder, Header};
 
     use super::*;
@@ -309,6 +324,25 @@ mod test {
         unpack(&devices[..], to.path()).expect("unpacked");
         assert!(!to.path().join("null").exists() && to.path().join("file").exists());
     }
+
+    #[test]
+    #[ignore = "tests/run"]
+    fn an_image_of_tiny_files_has_an_inode_and_a_block_for_each() {
+        const FILES: usize = 50_000;
+        let mut source = tempfile::NamedTempFile::new().expect("file");
+        let tiny_files = archive(&vec![(EntryType::Regular, "file", "x"); FILES]);
+        io::Write::write_all(&mut source, &tiny_files).expect("written");
+        let target = tempfile::tempfile().expect("file");
+        format_for(&source.reopen().expect("opened"), &target).expect("formatted");
+        // These are the offsets of the counts in the superblock of ext4.
+        for (what, at) in [("free blocks", 1024 + 12), ("free inodes", 1024 + 16)] {
+            let mut count = [0; 4];
+            target.read_exact_at(&mut count, at).expect("read");
+            let count = u32::from_le_bytes(count) as usize;
+            assert!(count > FILES, "{count} {what}");
+        }
+    }
+
     #[test]
     fn a_name_that_would_fill_the_memory_is_refused() {
         let mut header = Header::new_gnu();
