@@ -41,6 +41,19 @@ pub fn is_pax_sparse(records: &[Record]) -> bool {
     keys.any(|key| key.starts_with("GNU.sparse."))
 }
 
+/// Refuses a path or link target with a line break in a PAX record. The library would take the
+/// shortened name in the header instead, and miss the records that follow.
+pub fn check_pax_paths(archive: impl std::fmt::Display, records: &[Record]) -> Result<()> {
+    for (key, path) in records {
+        if matches!(key.as_str(), "path" | "linkpath") && path.contains(&b'\n') {
+            let shown = path[..path.len().min(QUOTED_NAME_LEN_MAX)].escape_ascii();
+            let text = format!("{archive}: the path `{shown}` has a line break");
+            return Err(Error::failed(text).hint("rename that file, and make the archive again"));
+        }
+    }
+    Ok(())
+}
+
 /// Visits the members of an archive, and returns whether it has its end marker. An archive
 /// that ends inside a member is refused.
 pub fn each_member(
@@ -77,6 +90,7 @@ pub fn each_member(
         end = (at + len).next_multiple_of(BLOCK_BYTES);
         if !entry.header().entry_type().is_pax_global_extensions() {
             let records = records.pax();
+            check_pax_paths(archive, &records)?;
             visit(&mut Member {
                 entry,
                 records,

@@ -150,6 +150,7 @@ fn each_entry<R: Read>(
     for entry in records.bound(archive.entries_with_seek().map_err(broken)?) {
         let mut entry = entry.map_err(broken)?;
         if !entry.header().entry_type().is_pax_global_extensions() {
+            archive::check_pax_paths(name, &records.pax())?;
             visit(&mut entry, &records)?;
         }
     }

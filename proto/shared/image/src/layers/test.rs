@@ -206,6 +206,27 @@ fn what_replaces_a_directory_hides_all_layers_below() {
     assert_eq!(found["c"], "-> b/z");
 }
 
+#[test]
+fn a_pax_path_with_a_line_break_is_refused() {
+    for key in ["path", "linkpath"] {
+        let mut builder = Builder::new(Vec::new());
+        let records = [(key, &b"two\nlines"[..])];
+        builder.append_pax_extensions(records).expect("added");
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::Symlink);
+        header.set_size(0);
+        let added = builder.append_link(&mut header, "cut", "target");
+        added.expect("added");
+        let plain = builder.into_inner().expect("whole");
+        let layers = [plain.clone()];
+        for file in [plain, saved(&layers, config(&layers, "amd64"))] {
+            let error = flat(&file).expect_err(key);
+            let cause = r"the path `two\nlines` has a line break";
+            assert!(error.message.contains(cause), "{error}");
+        }
+    }
+}
+
 /// Builds an OCI layout, with `pack` applied to each layer. `spoil` changes the manifest.
 fn layout(
     layers: &[Vec<u8>],
