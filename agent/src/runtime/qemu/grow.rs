@@ -21,6 +21,8 @@ pub async fn running(live: &Live, disk_mib: u64) -> Result<(), DriverError> {
 pub async fn stopped(host: &Host, record: &Record) -> Result<(), DriverError> {
     let spec = &record.spec;
     let disk = host.directory(spec.instance).overlay(spec.epoch);
+    // Each start comes through here, and QEMU's own error would name no next step.
+    overlay::check_header(&disk).map_err(|error| DriverError::host("open disk", error))?;
     if overlay::size_bytes(&disk).map_err(fault)? >= spec.disk_mib << 20 {
         return Ok(());
     }

@@ -26,11 +26,14 @@ const BACKING_FORMAT: u32 = 0xe279_2aca;
 pub const DISK_MIB_MAX: u64 = 64 << 20;
 /// The only accepted bit of `incompatible_features`.
 const COMPRESSION_TYPE: u64 = 1 << 3;
+/// The bit of `incompatible_features` with which QEMU marks a file that it will not open again.
+const CORRUPT: u64 = 1 << 1;
 /// The offsets of fields in a qcow2 header.
 const VERSION_AT: usize = 4;
 const BACKING_FILE_OFFSET_AT: usize = 8;
 const SIZE_AT: usize = 24;
 const CRYPT_METHOD_AT: usize = 32;
+const L1_TABLE_OFFSET_AT: usize = 40;
 const INCOMPATIBLE_FEATURES_AT: usize = 72;
 /// The header, the refcount table and the refcounts take one cluster each, before the L1 table.
 const L1_TABLE_CLUSTER: u64 = 3;
@@ -46,6 +49,8 @@ pub enum Error {
     /// No host has such a disk.
     #[error("a disk of {0} MiB is too large")]
     TooLarge(u64),
+    #[error("its file is cut off or damaged; bring back a backup with `cloudctl restore`")]
+    Damaged,
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -86,6 +91,24 @@ pub fn size_bytes(overlay: &Path) -> io::Result<u64> {
     Ok(u64::from_be_bytes(std::array::from_fn(|i| {
         header[SIZE_AT + i]
     })))
+}
+
+/// Refuses a guest's own disk that ends before its first table, or that QEMU has found corrupt.
+pub fn check_header(overlay: &Path) -> Result<(), Error> {
+    let mut file = File::open(overlay)?;
+    let file_bytes = file.metadata()?.len();
+    if file_bytes < u64::from(HEADER_BYTES) {
+        return Err(Error::Damaged);
+    }
+    let mut header = [0; HEADER_BYTES as usize];
+    file.read_exact(&mut header)?;
+    let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| header[at + i]));
+    let is_cut_off = file_bytes <= u64_at(L1_TABLE_OFFSET_AT);
+    let is_corrupt = u64_at(INCOMPATIBLE_FEATURES_AT) & CORRUPT != 0;
+    match is_cut_off || is_corrupt {
+        true => Err(Error::Damaged),
+        false => Ok(()),
+    }
 }
 
 /// Creates the disk unless it exists. A crash leaves a complete disk or none.
@@ -308,5 +331,21 @@ mod test {
         let refused = made(8, &chained, DiskFormat::Qcow2);
         assert!(matches!(refused, Err(Error::BadBase)));
         assert!(!overlay.exists());
+    }
+
+    #[test]
+    fn a_disk_that_is_cut_off_or_corrupt_names_the_restore() {
+        let directory = tempfile::tempdir().expect("directory");
+        let overlay = directory.path().join("o.qcow2");
+        ensure(&overlay, 5, &raw_base(directory.path()), DiskFormat::Raw).expect("made");
+        check_header(&overlay).expect("intact");
+        let intact = std::fs::read(&overlay).expect("read");
+        let mut corrupt = intact.clone();
+        corrupt[INCOMPATIBLE_FEATURES_AT..][..8].copy_from_slice(&CORRUPT.to_be_bytes());
+        for damaged in [&intact[..20], &intact[..100_000], &corrupt[..]] {
+            std::fs::write(&overlay, damaged).expect("written");
+            let error = check_header(&overlay).expect_err("damaged");
+            assert!(error.to_string().contains("cloudctl restore"), "{error}");
+        }
     }
 }
