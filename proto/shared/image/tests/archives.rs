@@ -118,18 +118,22 @@ fn listing(root: &Path) -> BTreeMap<PathBuf, String> {
     found
 }
 
-/// Only root can unpack with owners; for other users the layers have none.
-fn compare_with_umoci(seed: u64) {
-    let (dir, is_root) = (directory(), rustix::process::geteuid().is_root());
+/// Only root can unpack layers that have owners.
+fn compare_with_umoci(seed: u64, has_owners: bool) {
+    assert!(
+        !has_owners || rustix::process::geteuid().is_root(),
+        "needs root"
+    );
+    let dir = directory();
     let (layout, ours) = (dir.path().join("layout"), dir.path().join("ours"));
-    let layers = stack::generate(seed, is_root);
+    let layers = stack::generate(seed, has_owners);
     let archives: Vec<_> = layers.iter().map(|layer| stack::archive(layer)).collect();
     write_layout(&layout, &archives);
     eprintln!("seed {seed}");
 
     let mut umoci = Command::new("umoci");
     umoci.args(["unpack", "--image", "layout:1"]);
-    umoci.args((!is_root).then_some("--rootless"));
+    umoci.args((!has_owners).then_some("--rootless"));
     run(umoci.arg("theirs").current_dir(dir.path()));
     let theirs = listing(&dir.path().join("theirs/rootfs"));
 
@@ -159,7 +163,15 @@ fn compare_with_umoci(seed: u64) {
 #[ignore = "CI"]
 fn layers_are_flattened_as_umoci_does() {
     with_own_cache("layers_are_flattened_as_umoci_does", || {
-        (0..36).for_each(compare_with_umoci);
+        (0..18).for_each(|seed| compare_with_umoci(seed, false));
+    });
+}
+
+#[test]
+#[ignore = "CI"]
+fn layers_keep_their_owners_as_with_umoci() {
+    with_own_cache("layers_keep_their_owners_as_with_umoci", || {
+        (18..36).for_each(|seed| compare_with_umoci(seed, true));
     });
 }
 
@@ -167,7 +179,7 @@ fn layers_are_flattened_as_umoci_does() {
 #[ignore = "suite storage"]
 fn many_layers_are_flattened_as_umoci_does() {
     with_own_cache("many_layers_are_flattened_as_umoci_does", || {
-        (36..1036).for_each(compare_with_umoci);
+        (36..1036).for_each(|seed| compare_with_umoci(seed, true));
     });
 }
 
