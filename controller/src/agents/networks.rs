@@ -110,7 +110,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         load_balancers: balancers().map(|record| balancer(state, record)).collect(),
         ..DesiredNetwork::default()
     };
-    let incoming = network::incoming(state).filter(|(id, _)| *id == network.id);
+    let moving = network::incoming(state).chain(network::outgoing(state));
     let edges = BTreeSet::from_iter(uplink::edges(state, network.id));
     NetworkPart {
         settings: Some(settings),
@@ -118,7 +118,8 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         addresses: balancers()
             .flat_map(|balancer| elastic(state, balancer))
             .collect(),
-        hosts: incoming
+        hosts: moving
+            .filter(|(id, _)| *id == network.id)
             .map(|(_, node)| node)
             .chain(edges)
             .filter_map(|node| host(state, node))

@@ -1,10 +1,13 @@
 //! Tests of the network configuration sent to hosts, on states built by applying commands.
 
 use nube_state::Command;
+use nube_state::change_log::Scope;
+use nube_state::cluster::operation::moves::{MoveResult, Task};
 use nube_state::cluster::trust::RemoveNode;
-use nube_state::command::CreateSubnet;
+use nube_state::command::{CreateSubnet, MoveInstance, ReportStorage};
 use nube_state::network::security_group::Peer;
-use nube_types::{RouteTableId, SubnetId};
+use nube_types::ability::word;
+use nube_types::{OperationId, RouteTableId, SubnetId};
 
 use super::*;
 use crate::fixture::{ClusterFixture, NETWORK, PROJECT, overlay};
@@ -185,10 +188,7 @@ fn hosts_of_a_network_receive_each_others_keys_until_one_is_removed() {
         force: true,
     }));
     assert_eq!(keys(&cluster, HERE), [(own, 1)]);
-    let (state, scope) = (
-        &cluster.state,
-        nube_state::change_log::Scope::Network(NETWORK),
-    );
+    let (state, scope) = (&cluster.state, Scope::Network(NETWORK));
     assert!(
         state
             .derived
@@ -196,4 +196,62 @@ fn hosts_of_a_network_receive_each_others_keys_until_one_is_removed() {
             .may_have_changed(scope, state.index - 1),
         "at once"
     );
+}
+
+#[test]
+fn the_source_of_a_move_stays_a_peer_until_the_target_has_resumed_the_guest() {
+    const MOVE: OperationId = OperationId(900);
+    let register = |node, overlay_key_next| {
+        let mut facts = crate::fixture::facts(node);
+        facts.drivers.push(word::LOCAL_VOLUMES.to_owned());
+        facts.overlay_key_next = overlay_key_next;
+        Command::RegisterNode(facts)
+    };
+    let target_finishes = |task| {
+        Command::ReportStorage(ReportStorage {
+            node: THERE,
+            volumes: Vec::new(),
+            moves: vec![MoveResult {
+                operation: MOVE,
+                task,
+                is_done: true,
+                problem: String::new(),
+                done_bytes: 0,
+                total_bytes: 0,
+            }],
+        })
+    };
+    let peers = |cluster: &ClusterFixture| -> Vec<String> {
+        let hosts = desired_networks(cluster, THERE).hosts.into_iter();
+        hosts.map(|host| host.address).collect()
+    };
+    let has_new_settings = |cluster: &ClusterFixture| {
+        let log = &cluster.state.derived.changes;
+        log.items(Scope::Network(NETWORK), cluster.state.index - 1)
+            .any(|item| item.is_none())
+    };
+    let [source, target] = [HERE, THERE].map(|node| overlay(node).to_string());
+    let mut cluster = ClusterFixture::new();
+    cluster.done(register(HERE, None));
+    cluster.done(register(THERE, None));
+    let instance = cluster.launch("web", 1, NETWORK, &[]);
+    cluster.done(Command::MoveInstance(MoveInstance {
+        operation: MOVE,
+        project: PROJECT,
+        instance,
+        to: Some(THERE),
+        is_cold: false,
+        by_operator: true,
+    }));
+    cluster.done(Command::BeginMove(MOVE, THERE));
+
+    cluster.done(target_finishes(Task::Receive));
+    assert_eq!(cluster.instance(instance).node, THERE);
+    assert_eq!(peers(&cluster), [source, target.clone()]);
+    cluster.done(register(HERE, Some([9; 32])));
+    assert!(has_new_settings(&cluster), "the source has a new key");
+
+    cluster.done(target_finishes(Task::Finish));
+    assert_eq!(peers(&cluster), [target]);
+    assert!(has_new_settings(&cluster), "the source is no longer a peer");
 }

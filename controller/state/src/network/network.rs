@@ -21,6 +21,7 @@ use nube_types::{
     TimestampMs,
 };
 
+use crate::cluster::operation::{self, moves};
 use crate::command::CreateNetwork;
 use crate::compute::instance::Instance;
 use crate::identity::project::{self, ProjectUse};
@@ -220,8 +221,17 @@ pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance
 /// Returns the networks and targets of moves that have begun. A target prepares its tunnels and
 /// rules before the guest arrives.
 pub fn incoming(state: &State) -> impl Iterator<Item = (NetworkId, NodeId)> {
-    let moves = crate::cluster::operation::moves::under_way(state);
-    moves.filter_map(|(id, to)| Some((state.instances.get(&id)?.network, to)))
+    moves::under_way(state).filter_map(|(id, to)| Some((state.instances.get(&id)?.network, to)))
+}
+
+/// Returns the networks and sources of moves that have begun. A source stays a WireGuard peer until
+/// its move ends, because hosts remove a peer before they write the rules that the guest waits for.
+pub fn outgoing(state: &State) -> impl Iterator<Item = (NetworkId, NodeId)> {
+    let begun = operation::running(state).filter(|running| moves::target(running).is_some());
+    begun.filter_map(|running| {
+        let instance = state.instances.get(&running.instance()?)?;
+        Some((instance.network, running.as_move()?.from))
+    })
 }
 
 /// Returns the networks that a host must know.

@@ -308,8 +308,9 @@ pub(crate) fn touch_host(state: &mut State, node: NodeId) {
     let ports = state
         .instances_on(node)
         .map(|instance| (instance.network, Some(instance.id)));
-    let incoming = super::incoming(state).filter(|(_, to)| *to == node);
-    let settings = incoming
+    let moving = super::incoming(state).chain(super::outgoing(state));
+    let settings = moving
+        .filter(|(_, host)| *host == node)
         .map(|(network, _)| network)
         .chain(uplink::entering_at(state, node));
     let changes: Vec<_> = ports.chain(settings.map(|id| (id, None))).collect();
