@@ -33,6 +33,9 @@ const HANDSHAKES_MAX: usize = 32;
 /// Enough for the conntrack entries of a guest.
 const MESSAGE_BYTES_MAX: u32 = 16 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
+/// QEMU counts memory in the socket's queue as sent, so the paused guest waits for it. Without this
+/// limit the queue grows to megabytes. Data in flight does not count, so a long link stays full.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Bytes sent, and bytes in all.
 #[derive(Debug, Default)]
@@ -62,6 +65,7 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
     let second = Duration::from_secs(1);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second))?;
     socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     tcp.set_nodelay(true)
 }
 
@@ -240,4 +244,25 @@ pub fn relay(mut stream: Stream, mut socket: UnixStream) -> AbortOnDropHandle<()
             tracing::debug!(%error, "a connection of a move ended");
         }
     }))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_target_leaves_little_in_the_queue_of_the_source() -> io::Result<()> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        SockRef::from(&listener).set_recv_buffer_size(64 << 10)?;
+        let source = TcpStream::connect(listener.local_addr()?).await?;
+        let _target = listener.accept().await?;
+        tune(&source)?;
+        source.writable().await?;
+        let mut queued_bytes = 0;
+        while let Ok(count) = source.try_write(&[0; 4096]) {
+            queued_bytes += count;
+        }
+        assert!((1..1 << 20).contains(&queued_bytes), "{queued_bytes}");
+        Ok(())
+    }
 }
