@@ -185,18 +185,16 @@ impl SleepTask<'_> {
         // Start a new QEMU, and load the saved memory into it.
         let loaded = async {
             let saved = saved?;
-            let spawned = driver
+            driver
                 .qemu
-                .await_memory(
+                .load_saved(
                     (&record, &disks),
-                    (&saved, &lock.taps),
+                    (&saved, key),
+                    &lock.taps,
                     &context,
                     lock.clone(),
                 )
-                .await?;
-            tracing::debug!(instance = %self.id, "wake: QEMU started");
-            save::load(&spawned, &driver.host.directory(self.id), key).await?;
-            anyhow::Ok(spawned)
+                .await
         }
         .await;
         let mut slot = Arc::into_inner(lock).expect("a runtime keeps no lock after its start");

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -14,6 +14,7 @@ use nube_proto::v1::VolumeContent;
 use nube_types::{InstanceId, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::send::{BYTES_PER_S_MAX, UNDO_MAX, undo};
@@ -160,46 +161,65 @@ pub async fn cancel(live: &Live) -> Result<()> {
     resumed
 }
 
-/// Loads the saved memory and leaves the VM paused. After an error, the process must be killed.
-pub async fn load(spawned: &Spawned, directory: &Directory, key: [u8; 32]) -> Result<()> {
-    let file = File::open(memory_file(directory))?;
-    feed(spawned, sealed::Reader::new(&key, file)?).await
+/// A migration stream that a thread writes into a socket. It can begin before QEMU does, and
+/// dropping it ends the thread.
+struct Feed {
+    qemu_end: UnixStream,
+    writing: JoinHandle<io::Result<()>>,
 }
 
-/// Does the same as [`load`] with any migration stream.
+impl Feed {
+    fn begin(stream: impl io::BufRead + Send + 'static) -> io::Result<Self> {
+        let (socket, qemu_end) = UnixStream::pair()?;
+        socket.set_write_timeout(Some(STALL_MAX))?;
+        rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, AHEAD_BYTES)?;
+        let writing = tokio::task::spawn_blocking(move || match sealed::copy(stream, socket) {
+            // QEMU need not read the end, and reports its own failure.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
+                ) =>
+            {
+                Ok(())
+            }
+            other => other,
+        });
+        Ok(Self { qemu_end, writing })
+    }
+
+    /// Returns when QEMU has loaded the stream.
+    async fn load(self, spawned: &Spawned) -> Result<()> {
+        let Self { qemu_end, writing } = self;
+        let (control, _) = &spawned.connection;
+        set_capabilities(control, &[("events", true)]).await?;
+        control
+            .execute("getfd", json!({ "fdname": MEMORY }), Some(qemu_end.as_fd()))
+            .await?;
+        // With this copy open, the thread would not notice that QEMU has exited.
+        drop(qemu_end);
+        let (written, started) = tokio::join!(
+            writing,
+            control.execute(
+                "migrate-incoming",
+                json!({ "uri": format!("fd:{MEMORY}") }),
+                None
+            )
+        );
+        written??;
+        let loaded = timeout(STALL_MAX, await_loaded(control)).await?;
+        started
+            .and(loaded)
+            .context("QEMU did not accept it, and may have been upgraded")
+    }
+}
+
+/// Loads a migration stream and leaves the VM paused. After an error, the process must be killed.
 pub(super) async fn feed(
     spawned: &Spawned,
     stream: impl io::BufRead + Send + 'static,
 ) -> Result<()> {
-    let (control, _) = &spawned.connection;
-    set_capabilities(control, &[("events", true)]).await?;
-    let socket = channel(control).await?;
-    rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, AHEAD_BYTES)?;
-    let feeding = host::blocking(move || match sealed::copy(stream, socket) {
-        // QEMU need not read the end, and reports its own failure.
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
-            ) =>
-        {
-            Ok(())
-        }
-        other => other,
-    });
-    let (fed, started) = tokio::join!(
-        feeding,
-        control.execute(
-            "migrate-incoming",
-            json!({ "uri": format!("fd:{MEMORY}") }),
-            None
-        )
-    );
-    fed?;
-    let loaded = timeout(STALL_MAX, await_loaded(control)).await?;
-    started
-        .and(loaded)
-        .context("QEMU did not accept it, and may have been upgraded")
+    Feed::begin(stream)?.load(spawned).await
 }
 
 impl Qemu {
@@ -364,11 +384,13 @@ impl Qemu {
         }
     }
 
-    /// Starts a QEMU that waits for the memory.
-    pub(crate) async fn await_memory(
+    /// Starts a QEMU, loads the saved memory and leaves the VM paused. After an error, the
+    /// instance's processes must be killed.
+    pub(crate) async fn load_saved(
         &self,
-        machine: (&Record, &[Disk]),
-        (saved, taps): (&Saved, &[OwnedFd]),
+        (record, disks): (&Record, &[Disk]),
+        (saved, key): (&Saved, [u8; 32]),
+        taps: &[OwnedFd],
         context: &Context,
         lock: Lock,
     ) -> Result<Spawned> {
@@ -380,7 +402,16 @@ impl Qemu {
             memory: None,
         };
         let taps = taps.iter().map(tap::pass_on).collect::<io::Result<_>>()?;
-        Ok(self.spawn_on(taps, machine, mode, context, lock).await?)
+        let instance = record.spec.instance;
+        let file = File::open(memory_file(&self.host.directory(instance)))?;
+        // The first chunks are read and decrypted while QEMU starts.
+        let memory = Feed::begin(sealed::Reader::new(&key, file)?)?;
+        let spawned = self
+            .spawn_on(taps, (record, disks), mode, context, lock)
+            .await?;
+        tracing::debug!(%instance, "wake: QEMU started");
+        memory.load(&spawned).await?;
+        Ok(spawned)
     }
 
     /// Lets a loaded VM run. Its traffic is still blocked.
@@ -443,5 +474,26 @@ pub(super) async fn completed(control: &Qmp) -> Result<()> {
             Some("failed" | "cancelled") => bail!("QEMU did not save it: {}", state["error-desc"]),
             _ => control.await_event(POLL).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "tests/run"]
+    async fn a_feed_runs_ahead_of_qemu_and_ends_without_it() -> Result<()> {
+        let memory = vec![7_u8; AHEAD_BYTES / 2];
+        let short = Feed::begin(io::Cursor::new(memory.clone()))?;
+        short.writing.await??;
+        let mut received = Vec::new();
+        io::copy(&mut &short.qemu_end, &mut received)?;
+        assert!(received == memory);
+
+        let endless = Feed::begin(io::BufReader::new(io::repeat(7)))?;
+        drop(endless.qemu_end);
+        endless.writing.await??;
+        Ok(())
     }
 }
