@@ -54,15 +54,15 @@ impl Queue for Deliveries {
     }
 
     async fn attempt(context: &SharedContext, child: Child) -> Option<Command> {
-        let (server, handout, may_repeat) = {
+        let (server, handout, may_overwrite) = {
             let state = context.views.now();
             let (server, handout) = handout::next(&state, child.project)?;
-            let may_repeat = handout::may_have_arrived(&state, server, handout);
-            (server.clone(), handout.clone(), may_repeat)
+            let may_overwrite = handout::may_overwrite(&state, server, handout);
+            (server.clone(), handout.clone(), may_overwrite)
         };
         let limit =
             COPY_BASE + Duration::from_secs(handout.archive.size_bytes / SLOWEST_BYTES_PER_S);
-        let delivering = deliver(context, &server, &handout, may_repeat);
+        let delivering = deliver(context, &server, &handout, may_overwrite);
         let attempt = match tokio::time::timeout(limit, delivering).await {
             Ok(Ok(attempt)) => attempt,
             Ok(Err(error)) => CopyAttempt::Failed(error.message().to_owned()),
@@ -83,7 +83,7 @@ fn record(server: &Instance, handout: &Handout, attempt: CopyAttempt) -> Command
     })
 }
 
-/// Commits that the files are about to be sent, because the result may be lost with this leader.
+/// Commits that files are about to be overwritten, because the result may be lost with this leader.
 async fn begin(context: &Context, server: &Instance, handout: &Handout) -> Result<(), Status> {
     let interrupted = || Status::unavailable("the copy was interrupted before it began");
     let term = leading_term(context).ok_or_else(interrupted)?;
@@ -110,9 +110,9 @@ async fn deliver(
     context: &Context,
     server: &Instance,
     handout: &Handout,
-    may_repeat: bool,
+    may_overwrite: bool,
 ) -> Result<CopyAttempt, Status> {
-    if may_repeat && has_path(context, server, handout).await? {
+    if !may_overwrite && has_path(context, server, handout).await? {
         return Ok(CopyAttempt::Skipped);
     }
     let folder = &handout.folder;
@@ -128,7 +128,7 @@ async fn deliver(
     }
     let archive = replication::read(context, &handout.archive.sha256, 0).await;
     let archive = archive.map_err(|error| status::blob_status("handout", &error))?;
-    if !may_repeat {
+    if may_overwrite {
         begin(context, server, handout).await?;
     }
     send(link, archive).await?;

@@ -97,6 +97,7 @@ fn needs_invitation(state: &State, project: ProjectId, email: &str) -> bool {
         && !invitations.any(|sent| sent.spec.email == email && sent.is_open(state))
 }
 
+/// Refuses a handout that the servers would skip, because an earlier one has put files at its path.
 fn check_replaces_nothing(state: &State, class: &Class, handout: &Handout) -> Result<(), Status> {
     let mut recipients = class.students(state);
     recipients.retain(|project| handout.is_for(*project));
@@ -104,14 +105,12 @@ fn check_replaces_nothing(state: &State, class: &Class, handout: &Handout) -> Re
         .handouts
         .iter()
         .filter(|earlier| recipients.iter().any(|project| earlier.is_for(*project)));
-    let mut places = earlier
-        .map(Handout::path)
-        .chain(class.withdrawn_paths.iter().cloned());
+    let mut places = earlier.map(Handout::path);
     let Some(place) = places.find(|place| handout.overlaps(place)) else {
         return Ok(());
     };
     let text = format!(
-        "`{}` was handed out before, and this may overwrite what the students have written \
+        "`{}` was handed out before, and the students may have written \
          in its files; hand out only the new files under another name, or choose to replace them (--replace)",
         place.trim_end_matches('/')
     );
@@ -249,8 +248,9 @@ impl ClassService for Service {
                 archive: archive.clone(),
                 recipients: children(state, &permit, &change.children)?,
                 created_at: state.time,
+                replaces: change.replace,
             };
-            if !change.replace {
+            if !handout.replaces {
                 check_replaces_nothing(state, class, &handout)?;
             }
             Ok(change_of(class, ClassEdit::HandOut(handout)))

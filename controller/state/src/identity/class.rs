@@ -48,11 +48,8 @@ pub struct Class {
     /// The last exam that was set for the whole class. Students who join later get its times.
     #[n(6)]
     pub exam: Option<Exam>,
-    /// Where withdrawn handouts have left files, in which students may have written.
-    #[n(7)]
-    pub withdrawn_paths: Vec<String>,
     /// When binding hours were last replaced or removed.
-    #[n(8)]
+    #[n(7)]
     pub binding_changed_at: Option<nube_types::TimestampMs>,
 }
 
@@ -197,7 +194,6 @@ pub fn find(state: &State, parent: ProjectId, name: &Name) -> Result<Class, Refu
         handouts: Vec::new(),
         collections: Vec::new(),
         exam: None,
-        withdrawn_paths: Vec::new(),
         binding_changed_at: None,
     }))
 }

@@ -109,6 +109,7 @@ fn change(random: &mut StdRng, state: &State, student: &Child, fresh: &str) -> O
             archive: SHEET,
             recipients: BTreeSet::new(),
             created_at: state.time,
+            replaces: true,
         }),
         4 => ClassEdit::WithdrawHandout(class?.handouts.first()?.id),
         5..8 => ClassEdit::Collect(Collection {

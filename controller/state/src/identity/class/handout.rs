@@ -1,5 +1,5 @@
 //! Files that a class hands out. The leader copies each to a student's server once it runs.
-//! A copy that may be a repeat overwrites nothing, because the student may have worked in its files.
+//! Students work in those files, so only the first copy of a handout with `replaces` overwrites any.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,6 @@ use crate::{
     Backup, Blob, DesiredState, Instance, InstanceState, Outcome, Refusal, State, resource,
 };
 
-/// A class remembers the places of this many withdrawn handouts.
-const WITHDRAWN_PATHS_MAX: usize = 100;
 /// The first attempts follow each other closely, because a VM's guest agent may still be starting.
 const RETRIES: Backoff = Backoff::Doubling {
     first_ms: 1_000,
@@ -47,6 +45,9 @@ pub struct Handout {
     /// The state machine sets this, and ignores it in a command.
     #[n(5)]
     pub created_at: TimestampMs,
+    /// The teacher has asked to overwrite what the servers have at its path.
+    #[n(6)]
+    pub replaces: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -68,12 +69,12 @@ pub struct Delivery {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum CopyAttempt {
-    /// The leader is about to send the files. It is refused if they may have been sent before.
+    /// The leader is about to overwrite files. It is refused if they may have been sent before.
     #[n(0)]
     Begun,
     #[n(1)]
     Copied,
-    /// The copy may have been a repeat, and the server has the handout's path already.
+    /// The copy was not allowed to overwrite, and the server has the handout's path already.
     #[n(2)]
     Skipped,
     #[n(3)]
@@ -158,8 +159,13 @@ pub fn delivery<'a>(
 }
 
 /// Returns whether a copy to this server may be a repeat.
-pub fn may_have_arrived(state: &State, server: &Instance, handout: &Handout) -> bool {
+fn may_have_arrived(state: &State, server: &Instance, handout: &Handout) -> bool {
     delivery(state, server, handout).is_some_and(|last| last.is_unconfirmed || last.has_arrived())
+}
+
+/// Returns whether the next copy may overwrite what the server has at the handout's path.
+pub fn may_overwrite(state: &State, server: &Instance, handout: &Handout) -> bool {
+    handout.replaces && !may_have_arrived(state, server, handout)
 }
 
 /// Returns a server of the project, with the handout that it should get now.
@@ -235,9 +241,6 @@ pub(super) fn add(state: &mut State, mut class: Class, handout: &Handout) -> Res
 /// Ends a handout. The servers that have its files keep them.
 pub(super) fn withdraw(state: &mut State, mut class: Class, id: u64) {
     for handout in class.handouts.extract_if(.., |handout| handout.id == id) {
-        let paths = &mut class.withdrawn_paths;
-        paths.push(handout.path());
-        paths.drain(..paths.len().saturating_sub(WITHDRAWN_PATHS_MAX));
         released::note(
             state,
             class.parent,
@@ -267,9 +270,8 @@ fn pending<'a>(state: &'a State, command: &RecordHandout) -> Option<(&'a Instanc
 
 pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outcome, Refusal> {
     let subject = pending(state, command);
-    let is_first =
-        subject.is_some_and(|(server, handout)| !may_have_arrived(state, server, handout));
-    if command.attempt == CopyAttempt::Begun && !is_first {
+    let may_begin = subject.is_some_and(|(server, handout)| may_overwrite(state, server, handout));
+    if command.attempt == CopyAttempt::Begun && !may_begin {
         return Err(Refusal::invalid(
             "handout",
             "its delivery has changed meanwhile",
@@ -288,7 +290,7 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
         },
         CopyAttempt::Copied => arrived,
         CopyAttempt::Skipped => Delivery {
-            problem: remark_on_skip(handout, &last),
+            problem: remark_on_skip(state, server.project, handout, &last),
             ..arrived
         },
         CopyAttempt::Failed(cause) => {
@@ -316,11 +318,17 @@ pub(crate) fn record(state: &mut State, command: &RecordHandout) -> Result<Outco
     Ok(Outcome::Done)
 }
 
-fn remark_on_skip(handout: &Handout, last: &Delivery) -> String {
+fn remark_on_skip(state: &State, project: ProjectId, handout: &Handout, last: &Delivery) -> String {
+    let path = handout.path();
+    let class = super::of_child(state, project).map_or("CLASS", |class| class.name.as_str());
+    let student = account::project_name(state, project);
+    // `--replace` comes last, so that a command that is cut short overwrites nothing.
     let mut remark = format!(
         "{} exists already and may have answers, so it was left as it is; if it is old or \
-         incomplete, hand it out again with --replace",
-        handout.path().trim_end_matches('/')
+         incomplete, overwrite it for this student with `cloudctl class hand-out {class} PATH \
+         {student} --to {} --replace`",
+        path.trim_end_matches('/'),
+        handout.folder
     );
     if last.failures > 0 {
         remark += &format!(" (an earlier attempt: {})", last.problem);

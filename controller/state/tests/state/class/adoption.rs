@@ -95,5 +95,5 @@ fn a_reset_from_before_the_copy_was_found_does_not_touch_the_adopted_disk() {
     cloud.settle();
     assert!(cloud.instance(VM).is_metered(cloud.state()));
     assert_eq!(cloud.due_handout(), Some(1));
-    assert!(cloud.may_repeat());
+    assert!(!cloud.may_overwrite());
 }

@@ -28,20 +28,25 @@ pub fn sheet(id: u64) -> Handout {
         },
         recipients: BTreeSet::new(),
         created_at: at_ms(0),
+        replaces: true,
     }
 }
 
 impl Cloud {
     pub(super) fn hand_out(&mut self, id: u64) {
+        self.add_handout(sheet(id));
+    }
+
+    fn add_handout(&mut self, handout: Handout) {
         for stored in [false, true] {
-            let file = sheet(id).archive;
+            let file = handout.archive.clone();
             self.done(Command::NoteUpload(NoteUpload {
                 project: TEACHER,
                 file,
                 stored,
             }));
         }
-        self.done(change(ClassEdit::HandOut(sheet(id))));
+        self.done(change(ClassEdit::HandOut(handout)));
     }
 
     pub(super) fn due_handout(&self) -> Option<u64> {
@@ -64,10 +69,9 @@ impl Cloud {
         self.done(self.attempt_command(attempt));
     }
 
-    /// Returns whether the handout that is due must not overwrite anything.
-    pub(super) fn may_repeat(&self) -> bool {
+    pub(super) fn may_overwrite(&self) -> bool {
         let (server, due) = handout::next(self.state(), PROJECT).expect("a handout is due");
-        handout::may_have_arrived(self.state(), server, due)
+        handout::may_overwrite(self.state(), server, due)
     }
 }
 
@@ -123,19 +127,34 @@ fn a_class_cannot_hand_out_another_project_s_file() {
 }
 
 #[test]
+fn a_handout_overwrites_only_on_request() {
+    let mut cloud = term();
+    cloud.add_handout(Handout {
+        replaces: false,
+        ..sheet(1)
+    });
+    assert!(!cloud.may_overwrite());
+
+    cloud.done(cloud.attempt_command(CopyAttempt::Skipped));
+    let problems = cloud.teacher_problems();
+    let command = format!("linux PATH student-{} --to /root --replace", PROJECT.0);
+    assert!(problems.contains(&command), "{problems}");
+}
+
+#[test]
 fn a_copy_that_has_begun_once_overwrites_nothing_afterwards() {
     let mut cloud = term();
     cloud.hand_out(1);
     cloud.deliver(Some("the guest agent does not answer"));
     cloud.pass(1_000);
-    assert!(!cloud.may_repeat());
+    assert!(cloud.may_overwrite());
 
     cloud.done(cloud.attempt_command(CopyAttempt::Begun));
-    assert!(cloud.may_repeat());
+    assert!(!cloud.may_overwrite());
     cloud.refuses(cloud.attempt_command(CopyAttempt::Begun), "has changed");
     cloud.deliver(Some("the connection was lost"));
     cloud.pass(2_000);
-    assert!(cloud.may_repeat());
+    assert!(!cloud.may_overwrite());
 
     cloud.done(cloud.attempt_command(CopyAttempt::Skipped));
     assert_eq!(cloud.due_handout(), None);
@@ -151,9 +170,9 @@ fn a_handout_that_was_pending_in_a_cluster_s_backup_overwrites_nothing() {
     cloud.hand_out(2);
     cloud.restore_cluster();
     cloud.hand_out(3);
-    for (id, may_repeat) in [(2, true), (3, false)] {
+    for (id, may_overwrite) in [(2, false), (3, true)] {
         assert_eq!(cloud.due_handout(), Some(id));
-        assert_eq!(cloud.may_repeat(), may_repeat);
+        assert_eq!(cloud.may_overwrite(), may_overwrite);
         cloud.deliver(None);
     }
 }
@@ -176,9 +195,9 @@ fn a_recovered_server_gets_the_handouts_that_its_backup_lacks() {
 
     cloud.recover(HOME, false);
     cloud.finish_restore(VM, SPARE);
-    for (id, may_repeat) in [(2, true), (3, false)] {
+    for (id, may_overwrite) in [(2, false), (3, true)] {
         assert_eq!(cloud.due_handout(), Some(id));
-        assert_eq!(cloud.may_repeat(), may_repeat);
+        assert_eq!(cloud.may_overwrite(), may_overwrite);
         cloud.deliver(None);
     }
 }

@@ -177,7 +177,21 @@ fn a_restored_cluster_overwrites_no_answer() -> Result<()> {
         Ok(())
     })?;
     await_handout(cloud, "bob")?;
-    await_output(cloud, "ada", "cat work/task*", "42")
+    await_output(cloud, "ada", "cat work/task*", "42")?;
+
+    // The cluster forgets this handout, as it does one that is newer than its backup.
+    ctl(cloud, "class withdraw linux work")?;
+    hand_out(cloud)?;
+    cloud.until("the repeated handout is skipped", || {
+        let status = cloud.json(&["class", "status", "linux"])?;
+        ensure!(status["handouts"][0]["delivered"] == 2, "{status}");
+        Ok(())
+    })?;
+    assert_eq!(run(cloud, "ada", "cat work/task*")?.trim(), "42");
+    let folder = cloud.scratch().join("work");
+    let replace = format!("{} {} --replace", folder.display(), project("ada"));
+    ctl(cloud, &format!("class hand-out linux {replace}"))?;
+    await_handout(cloud, "ada")
 }
 
 #[test]

@@ -74,8 +74,8 @@ pub struct Name {
 
 /// Copy a file or folder of at most 64 MiB to the students' servers.
 ///
-/// A stopped or sleeping server gets it when it next runs, and every server again after a reset. It
-/// replaces files of the same name.
+/// A stopped or sleeping server gets it when it next runs, and every server again after a reset. A
+/// server that has a file or folder of this name keeps it, unless you pass --replace.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: cloudctl class hand-out linux ./exercise-1")]
 pub struct HandOut {
@@ -89,7 +89,7 @@ pub struct HandOut {
     /// The folder of the servers that it goes into.
     #[arg(long, value_name = "FOLDER", default_value = "/root")]
     pub to: String,
-    /// Overwrite an earlier handout of this name, with what the students have written in its files.
+    /// Overwrite files of the same name, with what the students have written in them.
     #[arg(long)]
     pub replace: bool,
 }

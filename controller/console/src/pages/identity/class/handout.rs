@@ -29,7 +29,7 @@ static UPLOADS: LazyLock<Queue<String>> =
 /// The largest handout arrives in this time at 1 Mbit/s.
 const UPLOAD_MAX: Duration = Duration::from_secs(10 * 60);
 const EFFECT: &str = "A stopped or sleeping server gets the files when it next runs, and every server again after \
-                      a reset. They replace files of the same name.";
+                      a reset. A server that has a file or folder of this name keeps it, unless you replace it.";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -83,8 +83,8 @@ async fn form(visit: Visit) -> Result<Form> {
                 .flag("--to"),
         )
         .field(
-            Field::checkbox("replace", "Replace an earlier handout of this name")
-                .help("The students lose what they have written in its files.")
+            Field::checkbox("replace", "Replace files of the same name")
+                .help("The students lose what they have written in them.")
                 .flag("--replace"),
         )
         .field(Field::checkbox("keeps_zip", "Do not unpack a ZIP file").advanced())

@@ -113,8 +113,8 @@ fn a_teacher_is_stopped_or_warned_before_harm() -> Result<()> {
         Ok(())
     };
     teacher.ok("class hand-out os roster.csv")?;
-    teacher.ok("class withdraw os roster.csv")?;
     refusal("class hand-out os roster.csv", "--replace")?;
+    teacher.ok("class withdraw os roster.csv")?;
     teacher.ok("class hand-out os roster.csv --replace")?;
 
     teacher.ok("class exam os --from 1h --until 1h")?;
