@@ -354,19 +354,25 @@ pub(super) fn mark_pending_unconfirmed(state: &mut State, project: ProjectId) {
     }
 }
 
-/// Makes a server that has got a new disk from its class's template get the handouts again.
+/// Makes a server that has got a new disk from an image get the handouts again.
 pub(crate) fn note_rebuild(state: &mut State, id: InstanceId, image: ImageId) {
     let Some(server) = state.instances.get(&id) else {
         return;
     };
     let project = server.project;
-    let seat = child::get(state, project).and_then(|child| child.seat.as_ref());
-    if seat.is_some_and(|seat| seat.image == image || server.member().is_some()) {
-        state.coursework.update(&project, |coursework| {
-            coursework
-                .deliveries
-                .retain(|_, delivery| delivery.server != id);
-        });
+    let Some(seat) = child::get(state, project).and_then(|child| child.seat.as_ref()) else {
+        return;
+    };
+    let owner = state.images.get(&image).map(|image| image.spec.project);
+    let may_have_answers =
+        owner == Some(project) && image != seat.image && super::name_of(state, server).is_some();
+    state.coursework.update(&project, |coursework| {
+        coursework
+            .deliveries
+            .retain(|_, delivery| delivery.server != id);
+    });
+    if may_have_answers {
+        mark_pending_unconfirmed(state, project);
     }
 }
 

@@ -7,6 +7,7 @@ use nube_state::identity::class::ClassEdit;
 use nube_state::identity::class::handout::{self, CopyAttempt, Handout, RecordHandout};
 use nube_state::storage::upload::NoteUpload;
 use nube_state::{Blob, Command};
+use nube_types::ImageId;
 
 use super::{change, collect, term};
 use crate::fixture::class::TEACHER;
@@ -211,4 +212,17 @@ fn a_server_that_is_recovered_from_its_template_gets_its_handouts_again() {
     cloud.recover(HOME, true);
     cloud.finish_restore(VM, SPARE);
     assert_eq!(cloud.due_handout(), Some(1));
+}
+
+#[test]
+fn a_server_that_is_rebuilt_from_the_student_s_image_gets_its_handouts_and_keeps_its_files() {
+    let mut cloud = term();
+    cloud.hand_out(1);
+    cloud.deliver(None);
+    let own = ImageId(77);
+    cloud.done(Command::RegisterImage(fixture::image(own, "own")));
+    cloud.done(fixture::settings::rebuild(VM, own, None));
+    cloud.settle();
+    assert_eq!(cloud.due_handout(), Some(1));
+    assert!(!cloud.may_overwrite());
 }
