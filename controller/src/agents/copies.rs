@@ -10,7 +10,7 @@ use nube_state::command::InspectNode;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::displaced::{self, Copies, Displaced, DisplacedFrom};
 use nube_state::storage::{loss, stray};
-use nube_state::{Command, State};
+use nube_state::{Command, Node, State};
 use nube_types::lineage::{self, Lineage, Relation};
 use nube_types::{Mib, NodeId, PlacementEpoch, VolumeId};
 
@@ -206,12 +206,65 @@ pub fn inspection(
     })
 }
 
+/// Returns the command that drops the stray copies which a host no longer has, if there are any.
+/// `state` must be older than the inventory.
+pub fn without_vanished_strays(
+    state: &State,
+    host: &Node,
+    inventory: &Inventory,
+) -> Option<Command> {
+    let present = BTreeSet::from_iter(held(inventory).map(|copy| copy.disk));
+    let (strays, vanished): (Vec<_>, Vec<_>) =
+        stray::on(state, host).partition(|disk| present.contains(disk));
+    if vanished.is_empty() {
+        return None;
+    }
+    Some(Command::InspectNode(InspectNode {
+        node: host.facts.id,
+        found: Vec::new(),
+        copies: Some(Copies {
+            superseded: Vec::new(),
+            strays,
+            as_of: state.index,
+        }),
+    }))
+}
+
 #[cfg(test)]
 mod test {
     use nube_types::{InstanceId, ProjectId, TimestampMs};
 
     use super::*;
-    use crate::fixture::{ClusterFixture, name};
+    use crate::fixture::{ClusterFixture, NETWORK, name};
+
+    #[test]
+    fn a_stray_copy_is_forgotten_once_its_host_lacks_it() {
+        let (mut cluster, node) = (ClusterFixture::new(), NodeId(2));
+        let ids = ["kept", "removed"].map(|called| cluster.launch(called, 1, NETWORK, &[]));
+        cluster.raise_version(version::V4);
+        let strays = stray::Strays {
+            index: 0,
+            disks: ids.map(Origin::Instance).to_vec(),
+        };
+        let nodes = &mut cluster.state.nodes;
+        assert!(nodes.update(&node, |host| host.strays = Some(Box::new(strays))));
+        let inventory = Inventory {
+            instances: vec![HeldInstance {
+                instance_id: ids[0].to_string(),
+                ..HeldInstance::default()
+            }],
+            ..Inventory::default()
+        };
+        let review = |state: &State| {
+            without_vanished_strays(state, state.nodes.get(&node).expect("a host"), &inventory)
+        };
+
+        let command = review(&cluster.state).expect("one copy is gone");
+        cluster.done(command);
+        let is_recorded = |id| stray::holder(&cluster.state, Origin::Instance(id)).is_some();
+        assert_eq!(ids.map(is_recorded), [true, false]);
+        assert!(review(&cluster.state).is_none());
+    }
 
     #[test]
     fn an_unfinished_move_leaves_a_displaced_disk_only_after_its_switch() {

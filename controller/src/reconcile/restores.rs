@@ -9,6 +9,7 @@ use nube_state::cluster::operation::{self, Operation};
 use nube_state::command::{BeginRestore, ExpireLease};
 use nube_state::storage::restore::plan::Plan;
 use nube_state::storage::restore::{self, recovery};
+use nube_state::storage::stray;
 use nube_state::{Blob, Command, Node, Outcome, Refusal, State};
 use nube_types::limits::lease_wait_ms;
 use nube_types::{BackupId, NodeId, OperationId, VolumeId};
@@ -27,6 +28,8 @@ use crate::replication::check;
 const EVERY: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
 const INSPECTION_RETRY: Duration = Duration::from_secs(5);
+/// Only the hosts that have stray copies are asked this often.
+const STRAYS_EVERY: Duration = Duration::from_secs(15);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// More checks would only share the controllers' disks, and delay the first restored server.
 const CHECKS_AT_ONCE: usize = 4;
@@ -128,6 +131,33 @@ struct Turns {
 }
 
 pub async fn run(context: SharedContext) {
+    tokio::join!(start_tasks(Arc::clone(&context)), review_strays(&context));
+}
+
+/// Drops the records of stray copies that their hosts no longer have, as after a removal by hand.
+async fn review_strays(context: &Context) {
+    loop {
+        sleep(STRAYS_EVERY).await;
+        let Some(term) = leading_term(context) else {
+            continue;
+        };
+        let state = context.views.now();
+        let is_due = |host: &&Node| {
+            host.reachable && !host.awaits_inspection && stray::on(&state, host).next().is_some()
+        };
+        let due = Vec::from_iter(state.hosts().filter(is_due).map(|host| host.facts.id));
+        let inventories = copies::ask(context, due).await;
+        let commands = Vec::from_iter(inventories.iter().filter_map(|(node, inventory)| {
+            copies::without_vanished_strays(&state, state.nodes.get(node)?, inventory.as_ref()?)
+        }));
+        for command in commands {
+            // A failure is logged, and the next round asks again.
+            propose(context, term, command).await.ok();
+        }
+    }
+}
+
+async fn start_tasks(context: SharedContext) {
     let turns = Arc::new(Turns {
         checks: Semaphore::new(CHECKS_AT_ONCE),
         placement: Mutex::new(()),

@@ -245,18 +245,12 @@ pub async fn discard(
         .id;
     let inventory = context.agents.inventory(node, String::new()).await?;
     let state = context.read().await?;
-    let is_recorded = state
-        .nodes
-        .get(&node)
-        .is_some_and(|host| stray::is_on(&state, host, disk));
     // Only instances have a placement epoch. For a volume, the lookup only checks that it exists.
     let held_epoch = match disk {
         Origin::Instance(_) => held_instance(&inventory, disk).map(|held| held.placement_epoch),
         Origin::Volume(_) => held_volume(&inventory, disk).map(|_| 0),
     };
-    // A stray copy that was removed by hand must still leave the host's record.
-    let epoch =
-        PlacementEpoch(held_epoch.or_else(|absent| is_recorded.then_some(0).ok_or(absent))?);
+    let epoch = PlacementEpoch(held_epoch?);
     if let Some(copy) = copies::find(&inventory, disk)
         && stray::is_stray(&state, node, disk)
         && !change.force

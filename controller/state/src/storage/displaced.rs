@@ -79,7 +79,7 @@ pub struct DisplacedFrom {
     pub epoch: PlacementEpoch,
 }
 
-/// Ends the inspection of a host.
+/// Ends the inspection of a host. If none is due, it only drops the stray copies that it omits.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InspectNode {
     #[n(0)]
@@ -226,7 +226,14 @@ pub(crate) fn inspect(state: &mut State, command: &InspectNode) -> Result<Outcom
     // The leader has not looked for a copy that the operator has asked to keep meanwhile, nor for
     // the displaced disks that a host may get when it is fenced again.
     let is_outdated = copies.is_some_and(|copies| copies.as_of < host.revision);
-    if !host.awaits_inspection || host.fenced || host.trust.gone || is_outdated {
+    if host.fenced || host.trust.gone || is_outdated {
+        return Ok(Outcome::Done);
+    }
+    if !host.awaits_inspection {
+        // An unreachable host may have answered from a faulty data directory.
+        if let Some(copies) = copies.filter(|_| host.reachable) {
+            stray::retain(state, node, |disk| copies.strays.contains(disk));
+        }
         return Ok(Outcome::Done);
     }
     let index = state.index;

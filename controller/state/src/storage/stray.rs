@@ -90,9 +90,14 @@ pub(crate) fn record(state: &mut State, node: NodeId, disks: Vec<Origin>) {
 
 /// Drops a copy from the host's list, because it has been settled.
 pub(crate) fn forget(state: &mut State, node: NodeId, disk: Origin) {
+    retain(state, node, |stray| *stray != disk);
+}
+
+/// Shortens the list of a host's stray copies.
+pub(crate) fn retain(state: &mut State, node: NodeId, is_kept: impl FnMut(&Origin) -> bool) {
     state.nodes.update(&node, |host| {
         if let Some(strays) = &mut host.strays {
-            strays.disks.retain(|stray| *stray != disk);
+            strays.disks.retain(is_kept);
         }
     });
 }

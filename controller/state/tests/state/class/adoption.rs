@@ -74,6 +74,8 @@ fn no_disk_is_replaced_until_its_stray_copy_is_settled() {
             cloud.refuses(command, "has a copy on another host");
         }
         cloud.done(adopt(&cloud, true));
+        let strays = cloud.host(SPARE).strays.as_ref().expect("it was inspected");
+        assert!(strays.disks.is_empty(), "it would count again after a move");
         cloud.settle();
         cloud.done(to_template());
         assert!(cloud.running_backup().is_some());

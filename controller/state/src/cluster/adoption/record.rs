@@ -1,0 +1,95 @@
+//! Creates the records that the state lacks for an adopted instance.
+
+use nube_types::{NodeId, VolumeId};
+
+use super::{AdoptInstance, NewRecord, final_refusal, refuse};
+use crate::command::LaunchInstances;
+use crate::compute::instance::{self, Instance};
+use crate::network::network;
+use crate::storage::backup::Origin;
+use crate::storage::volume;
+use crate::{Image, Outcome, Refusal, State, resource};
+
+/// Launches a record for an unknown instance, and gives it the identity that its guest has.
+pub(super) fn create(
+    state: &mut State,
+    command: &AdoptInstance,
+    new: &NewRecord,
+) -> Result<(), Refusal> {
+    let disk = Origin::Instance(command.id);
+    let is_only_adopted = match &new.launch.instances[..] {
+        [planned] => planned.id == command.id && planned.node == command.node,
+        _ => false,
+    };
+    if !is_only_adopted {
+        return Err(Refusal::invalid("instances", "only the adopted one"));
+    }
+    // One entry cannot both start and change the disk's metering.
+    if new.launch.options.and_then(|options| options.disk) != Some(command.disk) {
+        return Err(Refusal::invalid("disk", "that of the adopted instance"));
+    }
+    let launched = match new.root {
+        Some(root) => launch_from_volume(state, command.node, &new.launch, root),
+        None => instance::launch::launch(state, &new.launch),
+    };
+    launched.map_err(|refusal| final_refusal(disk, refusal))?;
+    let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
+    restore_mac(state, &mut instance, new.mac);
+    instance.set_hardware(new.hardware);
+    let network_number = resource::get::<crate::Network>(state, &instance.network)?.number;
+    let prefix = new.prefix.filter(|prefix| {
+        crate::network::uplink::current(state)
+            .prefixes
+            .contains_key(prefix)
+    });
+    instance.mtu = new.mtu;
+    instance.public_ipv6 =
+        prefix.map(|prefix| prefix.address(network_number, instance.address.into()));
+    network::touch(state, instance.network);
+    instance::store(state, instance);
+    Ok(())
+}
+
+/// Launches the record of an instance that boots from a volume on its host.
+fn launch_from_volume(
+    state: &mut State,
+    node: NodeId,
+    launch: &LaunchInstances,
+    root: VolumeId,
+) -> Result<Outcome, Refusal> {
+    let known = state.volumes.get(&root).filter(|volume| {
+        volume.project == launch.project
+            && (volume.backend.is_shared() || volume.node == Some(node))
+    });
+    let why = "is the instance's root volume; adopt it into the instance's project first";
+    let mut volume = known
+        .ok_or_else(|| refuse(Origin::Volume(root), why))?
+        .clone();
+    let image = resource::get::<Image>(state, &launch.image)?;
+    // An adopted volume has no image, and its content was a guess until now.
+    if volume.image.is_none() && volume.attachment.is_none() {
+        volume.content = Some(crate::storage::backup::content_of(image));
+    }
+    volume.image = Some(image.id);
+    volume::store(state, volume);
+    let command = volume::attach::LaunchWithVolumes {
+        launch: launch.clone(),
+        root: Some(root),
+        volumes: Vec::new(),
+    };
+    volume::attach::launch(state, &command)
+}
+
+/// Gives the instance its guest's MAC address, if that has the cluster's format and is unused.
+fn restore_mac(state: &mut State, instance: &mut Instance, mac: [u8; 6]) {
+    // The bytes after the first hold the counter that the address was made from.
+    let [_, counter_bytes @ ..] = mac;
+    let counter = counter_bytes
+        .iter()
+        .fold(0, |counter, byte| counter << 8 | u64::from(*byte));
+    let is_unused = state.instances.iter().all(|other| other.mac != mac);
+    if network::mac(counter) == mac && is_unused {
+        instance.mac = mac;
+        state.mac_count = state.mac_count.max(counter);
+    }
+}
