@@ -9,7 +9,8 @@ use nube_state::compute::instance::behavior::Behavior;
 use nube_state::compute::instance::keys::{self, KeyState};
 use nube_state::compute::instance::sleep::{Request, Sleep};
 use nube_state::identity::child::{self, Child};
-use nube_state::storage::{loss, restore, snapshot};
+use nube_state::storage::backup::Origin;
+use nube_state::storage::{loss, restore, snapshot, stray};
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 use nube_types::hardware::Os;
 
@@ -119,6 +120,9 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
     let name = &instance.name;
     match Reason::parse(&instance.reason) {
         Reason::HostRemoved { host } if version::current(state) >= version::V3 => {
+            if let Some(advice) = stray::advice(state, Origin::Instance(instance.id)) {
+                return format!("its host {host} was removed for ever; {advice}");
+            }
             let advice = match restore::plan::newest_backup(state, instance) {
                 Some(backup) => format!(
                     "`cloudctl restore {name}` brings it back from backup {}",

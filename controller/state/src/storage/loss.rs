@@ -20,6 +20,7 @@ use crate::compute::instance::{
     self, DesiredState, Instance, InstanceStage, InstanceState, observe, rebuild,
 };
 use crate::storage::backup::{self, Backup, Origin};
+use crate::storage::stray;
 use crate::storage::volume::{self, Volume};
 use crate::{Node, Outcome, Reason, Refusal, State, resource};
 
@@ -159,6 +160,9 @@ pub(crate) fn pin_last_backup(state: &mut State, disk: Origin) -> Option<String>
 
 /// Returns the way out for a volume whose data is gone.
 pub fn volume_advice(state: &State, volume: &Volume) -> String {
+    if let Some(advice) = stray::advice(state, Origin::Volume(volume.id)) {
+        return advice;
+    }
     match last_backup(state, Origin::Volume(volume.id)) {
         Some(backup) => format!(
             "`cloudctl volume restore {}` brings back its backup of {}",
@@ -181,7 +185,7 @@ pub fn explanation(state: &State, instance: &Instance) -> Option<String> {
     let origin = volume.map_or(Origin::Instance(instance.id), |volume| {
         Origin::Volume(volume.id)
     });
-    let advice = match (
+    let without_stray = match (
         last_backup(state, origin),
         volume.filter(|volume| !volume.is_root()),
     ) {
@@ -199,6 +203,7 @@ pub fn explanation(state: &State, instance: &Instance) -> Option<String> {
              `cloudctl restore {name} --from-image`"
         ),
     };
+    let advice = stray::advice(state, origin).unwrap_or(without_stray);
     let disk = volume.map_or("disk".to_owned(), |volume| {
         format!("volume `{}`", volume.name)
     });

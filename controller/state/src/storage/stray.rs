@@ -80,6 +80,13 @@ pub fn check_none(state: &State, disk: Origin) -> Result<(), Refusal> {
     Err(Refusal::conflict(disk.kind(), &name, why))
 }
 
+/// Returns the way back for a lost disk, if some host has a stray copy of it.
+pub fn advice(state: &State, disk: Origin) -> Option<String> {
+    let advice = "another host has a copy, which the operator can bring back as `cloudctl cluster \
+                  differences` says";
+    holder(state, disk).map(|_| advice.to_owned())
+}
+
 /// Replaces the list of a host's stray copies.
 pub(crate) fn record(state: &mut State, node: NodeId, disks: Vec<Origin>) {
     let index = state.index;

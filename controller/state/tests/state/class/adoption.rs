@@ -4,6 +4,7 @@ use nube_state::command::{AdoptInstance, InspectNode};
 use nube_state::compute::instance::sleep::Request;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::displaced::Copies;
+use nube_state::storage::loss::explanation;
 use nube_state::{Command, DesiredState};
 use nube_types::PlacementEpoch;
 
@@ -62,6 +63,16 @@ fn find_stray(cloud: &mut Cloud) {
         found: Vec::new(),
         copies: Some(copies),
     }));
+}
+
+#[test]
+fn the_advice_on_a_missing_disk_names_its_stray_copy() {
+    let mut cloud = term();
+    loss::report(&mut cloud, DISK, false);
+    find_stray(&mut cloud);
+    let advice = explanation(cloud.state(), cloud.instance(VM)).expect("it lacks its disk");
+    assert!(advice.contains("another host has a copy"), "{advice}");
+    assert!(!advice.contains("--from-image"), "{advice}");
 }
 
 #[test]
