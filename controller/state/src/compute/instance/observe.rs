@@ -17,6 +17,7 @@ use crate::compute::eviction;
 use crate::compute::instance::{
     self, DesiredState, Instance, InstanceStage, InstanceState, resize,
 };
+use crate::identity::class::reset;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
@@ -123,7 +124,9 @@ fn caught_up(state: &mut State, mut instance: Instance, observed: &Observed) -> 
         return instance;
     }
     instance.epoch = observed.epoch;
-    if !is_restored {
+    if is_restored {
+        reset::note_forgotten_placement(state, &instance);
+    } else {
         let cause = "a host has a newer disk than the cluster knows of, so the controllers' data is an \
                      old copy; run `cloudctl cluster differences`";
         problem::record_incident_for(state, None, "cluster state".to_owned(), cause.to_owned());

@@ -10,7 +10,7 @@ use super::{Coursework, Purpose, Requester};
 use crate::billing::account;
 use crate::cluster::event::Note;
 use crate::cluster::node::bounded;
-use crate::cluster::{clock, problem};
+use crate::cluster::{clock, problem, version};
 use crate::command::{RebuildInstance, StartRestore};
 use crate::compute::instance::rebuild;
 use crate::compute::lab;
@@ -81,6 +81,25 @@ pub(crate) fn note_recovery(state: &mut State, operation: &Operation, backup: Ba
     let cause = format!(
         "`{}` lost its disk, and was restored with the one from before its reset or undo; repeat that if it still applies",
         operation.name
+    );
+    problem::record_incident(state, child::payer(state, project), name, cause);
+}
+
+/// Tells the teacher that a server has a placement which is newer than the cluster's backup. If a
+/// reset has made it, the record of the replaced disk is lost.
+pub(crate) fn note_forgotten_placement(state: &mut State, server: &Instance) {
+    let project = server.project;
+    let has_seat = child::get(state, project).is_some_and(|child| child.seat.is_some());
+    let is_of_class = has_seat && super::name_of(state, server).is_some();
+    if !is_of_class || version::current(state) < version::V4 {
+        return;
+    }
+    let name = format!("reset of {}", account::project_name(state, project));
+    let cause = format!(
+        "the cluster was restored to a time before `{}` was last reset, rebuilt, restored or moved; \
+         it keeps its present disk, but a disk that a reset has kept since that time is lost, and \
+         `cloudctl class reset --undo` cannot bring it back",
+        server.name
     );
     problem::record_incident(state, child::payer(state, project), name, cause);
 }

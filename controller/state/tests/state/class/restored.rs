@@ -1,17 +1,17 @@
-//! A restored cluster deletes nothing by the clock in its first day.
+//! A restored cluster deletes nothing by the clock in its first day, and reports what it has lost.
 
 use nube_state::identity::child::UpdateChild;
 use nube_state::identity::child::limits::Limits;
 use nube_state::identity::class::reset::Replacement;
 use nube_state::identity::project::closure;
 use nube_state::storage::backup::Origin;
-use nube_state::{Command, Quota};
+use nube_state::{Command, InstanceState, Quota};
 
 use super::{DAY_MS, HOUR_MS, term};
 use crate::fixture::class::{QUOTA, limits};
-use crate::fixture::{IMAGE, PROJECT, at_ms};
-use crate::storage::restore::VM;
+use crate::fixture::{self, IMAGE, PROJECT, at_ms};
 use crate::storage::restore::cloud::Cloud;
+use crate::storage::restore::{HOME, VM};
 
 /// Restores the cluster from a backup of its present state, and applies the first entry.
 fn restore_cluster(cloud: &mut Cloud) {
@@ -75,4 +75,18 @@ fn a_schedule_keeps_its_earlier_backups_for_a_day() {
     assert_eq!(cloud.backups_of(disk), [earlier, newest]);
     let next_day = cloud.run_schedule(disk, DAY_MS - HOUR_MS);
     assert_eq!(cloud.backups_of(disk), [next_day]);
+}
+
+#[test]
+fn the_teacher_learns_of_a_reset_that_cannot_be_undone() {
+    let mut cloud = term();
+    restore_cluster(&mut cloud);
+    let server = cloud.instance(VM).clone();
+    for later_placements in [0, 1] {
+        let mut running = fixture::observed(VM, InstanceState::Running, server.generation);
+        running.epoch.0 = server.epoch.0 + later_placements;
+        cloud.report(HOME, vec![running], false);
+        let is_told = cloud.teacher_problems().contains("cannot bring it back");
+        assert_eq!(is_told, later_placements > 0);
+    }
 }
