@@ -20,9 +20,9 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nube_state::Blob;
-use nube_types::Shares;
 use nube_types::limits::CHUNK_BYTES;
 use nube_types::limits::{IMAGE_VOLUME_FREE_BYTES_MIN, UPLOADS_MAX, UPLOADS_PER_CALLER_MAX};
+use nube_types::{Shares, TimestampMs};
 use object_store::GetResultPayload;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -302,11 +302,12 @@ impl Blobs {
     }
 
     /// Removes unreferenced blobs and partial uploads. Only files older than `age` are removed,
-    /// because an upload may be about to use the same name. `referred` is checked before each.
+    /// because an upload may be about to use the same name. `referred` is checked before each, and
+    /// also gets the time at which the file was stored.
     pub async fn collect(
         &self,
         age: Duration,
-        referred: impl Fn(&[u8; 32]) -> bool,
+        referred: impl Fn(&[u8; 32], TimestampMs) -> bool,
     ) -> Result<usize, BlobError> {
         let oldest_s = crate::time::wall().seconds().saturating_sub(age.as_secs());
         let is_old = |file: &&ObjectMeta| {
@@ -315,7 +316,8 @@ impl Blobs {
         };
         let mut removed = 0;
         for file in self.list().await?.iter().filter(is_old) {
-            if digest_of(file).is_some_and(|sha256| !referred(&sha256)) {
+            let stored_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
+            if digest_of(file).is_some_and(|sha256| !referred(&sha256, TimestampMs(stored_ms))) {
                 self.store.delete(&file.location).await?;
                 removed += 1;
             }

@@ -394,7 +394,7 @@ impl Target {
             }
         }
         self.files
-            .collect(Duration::ZERO, |name| needed.contains(name))
+            .collect(Duration::ZERO, |name, _| needed.contains(name))
             .await?;
         Ok(())
     }

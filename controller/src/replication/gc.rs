@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use nube_state::cluster::clock;
 use nube_state::storage::upload;
+use nube_types::TimestampMs;
 use nube_types::limits::{COLLECT_AGE_MS, COLLECT_EVERY_MS};
 
 use crate::context::SharedContext;
@@ -20,8 +22,12 @@ pub async fn run(context: SharedContext) {
         };
         let referred = upload::referred(&state);
         drop(state);
-        let is_referred = |sha256: &[u8; 32]| {
-            referred.contains(sha256) || upload::referred(&context.views.now()).contains(sha256)
+        let is_referred = |sha256: &[u8; 32], stored_at: TimestampMs| {
+            let state = context.views.now();
+            // After a restore, an adoption may bring back an image that is newer than the backup.
+            referred.contains(sha256)
+                || clock::is_in_restore_grace(&state, stored_at)
+                || upload::referred(&state).contains(sha256)
         };
         let removed = context.blobs.collect(AGE, is_referred).await;
         loops::report(removed.as_ref());

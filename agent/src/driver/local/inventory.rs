@@ -4,20 +4,64 @@
 use std::io;
 
 use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory};
+use nube_proto::v1;
 use nube_types::InstanceId;
 
 use super::LocalDriver;
 use crate::error::{DriverError, fault};
-use crate::guest::GuestSpec;
+use crate::guest::{DiskFormat, GuestSpec};
 use crate::runtime::qemu::save::memory_file;
 use crate::sandbox::record;
 use crate::volume::lineage;
 
 const STEP: &str = "list disks";
 
-/// Describes an instance as it is outside a rescue. Only `is_in_full` adds keys and user-data.
+/// Describes an instance's image, as far as its specification tells.
+fn describe_image(spec: &GuestSpec) -> v1::Image {
+    let image = &spec.image;
+    let blob = |sha256: &str, size_bytes| v1::Blob {
+        sha256: sha256.to_owned(),
+        size_bytes,
+    };
+    let disk_format = match image.disk_format {
+        DiskFormat::Raw => v1::DiskFormat::Raw,
+        DiskFormat::Qcow2 => v1::DiskFormat::Qcow2,
+        DiskFormat::Rootfs => v1::DiskFormat::Rootfs,
+        DiskFormat::Cd => v1::DiskFormat::Cd,
+    };
+    let datasource = match image.seed_volume {
+        true if spec.config_drive => v1::Datasource::ConfigDrive,
+        true => v1::Datasource::Nocloud,
+        false if spec.metadata_only => v1::Datasource::Ec2,
+        false if spec.without_token => v1::Datasource::NocloudNet,
+        false => v1::Datasource::Seed,
+    };
+    let firmware = match image.uefi {
+        true => v1::Firmware::Uefi,
+        false => v1::Firmware::Bios,
+    };
+    let layer = image.layer.as_ref();
+    let boot = image.boot.as_ref();
+    v1::Image {
+        user: spec.login.user.clone(),
+        disk: Some(blob(&image.disk_sha256, image.disk_size_bytes)),
+        disk_format: disk_format.into(),
+        layer: layer.map(|(sha256, size_bytes)| blob(sha256, *size_bytes)),
+        kernel: boot.map(|boot| blob(&boot.kernel_sha256, boot.kernel_size_bytes)),
+        initrd: boot.map(|boot| blob(&boot.initrd_sha256, boot.initrd_size_bytes)),
+        cmdline: boot.map(|boot| boot.cmdline.clone()).unwrap_or_default(),
+        datasource: datasource.into(),
+        firmware: firmware.into(),
+        ..v1::Image::default()
+    }
+}
+
+/// Describes an instance as it is outside a rescue. Only `is_in_full` adds its image, keys and
+/// user-data.
 pub fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
     let public_key = is_in_full.then(|| spec.ssh_host_public_key()).flatten();
+    // A rescue replaces the kernel and the seed in the specification.
+    let image = (is_in_full && spec.rescue().is_none()).then(|| describe_image(&spec));
     if let Some(original) = spec.media.and_then(|media| media.rescue) {
         spec.hardware = original.hardware;
         spec.user_data = original.user_data;
@@ -56,6 +100,7 @@ pub fn describe_instance(mut spec: GuestSpec, running: bool, is_in_full: bool) -
         lacks_disk: false,
         confined: spec.port.is_confined,
         has_segments: !spec.wiring.interfaces.is_empty(),
+        image,
     }
 }
 

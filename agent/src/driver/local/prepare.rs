@@ -98,7 +98,8 @@ impl LocalDriver {
     ) -> Result<(), DriverError> {
         let same_placement = before.spec.epoch == after.spec.epoch;
         if same_placement && before.spec.image.disk_sha256 != after.spec.image.disk_sha256 {
-            let cause = "the guest's disk was made on another image";
+            let cause = "the guest's disk was made on another image; the operator can keep it as \
+                         `cloudctl cluster differences` says, and a rebuild erases it";
             return Err(DriverError::host("prepare", cause));
         }
         let running = slot.running().is_some();

@@ -2,10 +2,12 @@
 //! each time, so their inventories never enter the Raft log.
 
 pub mod compare;
+mod image;
 pub mod instance;
 
 use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory};
 use nube_proto::v1;
+use nube_state::billing::account;
 use nube_state::command::{AdoptVolume, CreateVolume, DiscardDisk};
 use nube_state::storage::backup::Origin;
 use nube_state::storage::stray;
@@ -120,6 +122,14 @@ pub async fn adopt(
                 warning::add(
                     "it is in no lab and on no segment now; stop it, and give it each further interface again with `cloudctl segment plug`",
                 );
+            }
+            if let Some(image) = &adopt.new_image {
+                warning::add(format!(
+                    "its image is newer than the backup, and is now `{}` of project {}; if that \
+                     shows as damaged, copy its files back as docs/operations/backup-restore.md describes",
+                    image.name,
+                    account::project_name(state, image.project)
+                ));
             }
             Ok(Command::AdoptInstance(adopt.into()))
         }

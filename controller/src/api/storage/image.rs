@@ -133,7 +133,7 @@ async fn wait_for_hints(context: &SharedContext) {
 }
 
 /// Validates an image and builds its registration. `file` checks each of the image's files.
-fn validate_image(
+pub(crate) fn validate_image(
     state: &State,
     project: ProjectId,
     image: Option<&v1::Image>,

@@ -193,7 +193,7 @@ mod test {
         let rest: Vec<Bytes> = rest.try_collect().await.expect("read");
         assert!(rest.concat() == data[7 << 20..], "other bytes");
 
-        let collect = async |referred| blobs.collect(Duration::ZERO, |_| referred).await;
+        let collect = async |referred| blobs.collect(Duration::ZERO, |_, _| referred).await;
         assert_eq!(collect(true).await.expect("collected"), 0);
         assert_eq!(collect(false).await.expect("collected"), 1);
         let gone = blobs.size(&digest).await;

@@ -15,7 +15,7 @@ use crate::billing::usage;
 use crate::cluster::event::Note;
 use crate::cluster::operation::moves;
 use crate::cluster::{node, trust, version};
-use crate::command::{CreateVolume, LaunchInstances};
+use crate::command::{CreateVolume, LaunchInstances, RegisterImage};
 use crate::compute::eviction::Eviction;
 use crate::compute::instance::{self, DesiredState, Instance};
 use crate::identity::class::{self, reset};
@@ -50,6 +50,9 @@ pub struct AdoptInstance {
     /// The record to create, if the state does not know the instance.
     #[n(7)]
     pub new: Option<NewRecord>,
+    /// The record to create for `image`, if the state lacks the image that the disk is based on.
+    #[n(8)]
+    pub new_image: Option<RegisterImage>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -167,6 +170,9 @@ pub(crate) fn adopt_instance(
     let disk = Origin::Instance(id);
     check_idle(state, node, disk)?;
     state.atomically(|state| {
+        if let Some(new_image) = &command.new_image {
+            record::create_image(state, new_image)?;
+        }
         if let Some(new) = &command.new {
             record::create(state, command, new)?;
         }

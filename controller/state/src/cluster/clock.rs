@@ -41,7 +41,7 @@ pub(crate) fn after_restore_grace(state: &State, due_at: TimestampMs) -> Timesta
 }
 
 /// Returns whether the grace time of a restore runs, and covers what was created at this time.
-pub(crate) fn is_in_restore_grace(state: &State, created_at: TimestampMs) -> bool {
+pub fn is_in_restore_grace(state: &State, created_at: TimestampMs) -> bool {
     let resumed_at = state.cluster.and_then(|cluster| cluster.resumed_at);
     resumed_at.is_some_and(|at| created_at < at && state.time.since_ms(at) < RESTORE_GRACE_MS)
 }

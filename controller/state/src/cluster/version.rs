@@ -158,7 +158,7 @@ fn has_fields_of_version_4(command: &Command) -> bool {
         Command::LaunchWithVolumes(with_volumes) => has_new_options(&with_volumes.launch),
         Command::AdoptInstance(adopt) => {
             let new = adopt.new.as_ref();
-            new.is_some_and(|new| has_new_options(&new.launch))
+            adopt.new_image.is_some() || new.is_some_and(|new| has_new_options(&new.launch))
         }
         Command::CreateChild(child) => {
             child.quota.devices.is_some()

@@ -310,13 +310,20 @@ pub fn edition(
 
 pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Outcome, Refusal> {
     crate::billing::budget::admit(state, command.project)?;
-    resource::check_id::<Image>(state, &command.id)?;
-    let edition = edition(state, command.project, &command.name, &command.version)?;
-    resource::check_room("images", state.images.len(), IMAGES_MAX)?;
+    let image = new_record(state, command)?;
     let project = command.project;
     let count = of_project(state, project).count();
     project::check_one_more(state, project, "images", count as u64, |quota| quota.images)?;
-    let image = Image {
+    insert(state, image);
+    Ok(Outcome::Image(command.id))
+}
+
+/// Returns the record of a new image. It checks neither its project's quota nor its budget.
+pub fn new_record(state: &State, command: &RegisterImage) -> Result<Image, Refusal> {
+    resource::check_id::<Image>(state, &command.id)?;
+    let edition = edition(state, command.project, &command.name, &command.version)?;
+    resource::check_room("images", state.images.len(), IMAGES_MAX)?;
+    Ok(Image {
         id: command.id,
         created_at: state.time,
         revision: state.index,
@@ -327,7 +334,12 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
         edition,
         deleted: false,
         for_lab: false,
-    };
+    })
+}
+
+/// Stores a new image, and begins to bill it.
+pub(crate) fn insert(state: &mut State, image: Image) {
+    let project = image.spec.project;
     if image.is_billed() {
         let size = image.stored().0;
         usage::begin_metering(state, image.id, project, nube_billing::IMAGE, size);
@@ -341,7 +353,6 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
             .uploads
             .retain(|upload| !files.contains(&upload.file));
     });
-    Ok(Outcome::Image(command.id))
 }
 
 /// Makes a dry run of uploading an image's files and registering it.

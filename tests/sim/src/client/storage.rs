@@ -116,6 +116,7 @@ fn settle(
             disk: instance.disk,
             is_running: true,
             volumes: Vec::new(),
+            new_image: None,
             new: None,
         })),
         1 => Command::AdoptVolume(Box::new(AdoptVolume {

@@ -2,8 +2,9 @@
 
 use nube_proto::agent::v1::{HeldInstance, Inventory};
 use nube_state::cluster::adoption::NewRecord;
+use nube_state::cluster::version;
 use nube_state::command::{AdoptInstance, LaunchInstances, LaunchOptions, NewInstance};
-use nube_state::identity::ssh_key;
+use nube_state::identity::{child, ssh_key};
 use nube_state::storage::stray::UnknownInstance;
 use nube_state::storage::volume;
 use nube_state::{HostFailurePolicy, HostNeeds, Image, Network, State};
@@ -14,6 +15,7 @@ use nube_types::{InstanceId, Labels, Mib, NodeId, PlacementEpoch, ProjectId, ssh
 use tonic::Status;
 
 use super::compare::is_image_of;
+use super::image::from_host;
 use crate::auth::secret::{self, Secret};
 use crate::wire::{field, status};
 
@@ -42,13 +44,19 @@ pub fn command(
         refuse(id, why)
     })?;
     let recorded_image = recorded.and_then(|instance| state.images.get(&instance.image));
-    let image = image(state, network.project, recorded_image, held).ok_or_else(|| {
+    let known_image = image(state, network.project, recorded_image, held);
+    let new_image = match known_image {
+        Some(_) => None,
+        None => from_host(state, (network.project, id), recorded_image, held)?,
+    };
+    let image = known_image.or(new_image.as_ref()).ok_or_else(|| {
         let way_out = match recorded {
-            Some(instance) if instance.node == node => "rebuild the instance",
+            Some(instance) if instance.node == node => "rebuild the instance, which erases its disk",
             Some(_) => "keep its disk with `--as-volume`",
             None => "keep its disk with `--as-volume --project PROJECT`",
         };
-        let why = "is based on an image that its project lacks; import that image again";
+        let why = "is based on an image that its project lacks; finish the cluster's upgrade, import \
+                   that image again";
         refuse(id, &format!("{why}, or {way_out}"))
     })?;
     let is_held = |id: &_| {
@@ -84,6 +92,7 @@ pub fn command(
         is_running: held.running,
         volumes: volumes.filter(is_held).collect(),
         new: recorded.is_none().then(new).transpose()?,
+        new_image: new_image.as_ref().map(|image| image.spec.clone()),
     })
 }
 
@@ -115,10 +124,14 @@ fn image<'a>(
     recorded_image: Option<&'a Image>,
     held: &HeldInstance,
 ) -> Option<&'a Image> {
+    // The parent may have made one of its images the class's template after the backup.
+    let parent =
+        child::parent_of(state, project).filter(|_| version::current(state) >= version::V4);
+    let is_of_parent = |image: &Image| Some(image.spec.project) == parent && !image.deleted;
     let others = state
         .images
         .iter()
-        .filter(|image| image.is_for(state, project));
+        .filter(|image| image.is_for(state, project) || is_of_parent(image));
     recorded_image
         .into_iter()
         .chain(others)
@@ -227,7 +240,7 @@ fn size<'a>(
 
 #[cfg(test)]
 mod test {
-    use nube_state::cluster::version;
+    use nube_proto::v1;
     use nube_state::{Command, NodeFacts};
     use nube_types::ability::Abilities;
 
@@ -253,6 +266,42 @@ mod test {
         held.has_root_volume = true;
         let refusal = unknown(&state, PROJECT, id, &held).expect_err("it has no disk");
         assert!(refusal.message().contains("adopt its volumes"), "{refusal}");
+    }
+
+    #[test]
+    fn an_instance_is_adopted_with_an_image_that_only_its_host_has() {
+        let (mut cluster, node) = (ClusterFixture::new(), NodeId(1));
+        let id = cluster.launch("server", node.0, NETWORK, &[]);
+        cluster.raise_version(version::V4);
+        let mut held = HeldInstance {
+            placement_epoch: 2,
+            disk_mib: cluster.instance(id).disk.0,
+            disk_sha256: hex::encode([9_u8; 32]),
+            ..HeldInstance::default()
+        };
+        let (secret, inventory) = (Secret::new([1; 32]), Inventory::default());
+        let adopt = |state: &State, held: &HeldInstance| {
+            command(state, &secret, (node, id, &inventory), held, "")
+        };
+        let refusal = adopt(&cluster.state, &held).expect_err("an older agent names no files");
+        assert!(refusal.message().contains("erases its disk"), "{refusal}");
+
+        held.image = Some(v1::Image {
+            user: "user".to_owned(),
+            disk: Some(v1::Blob {
+                sha256: held.disk_sha256.clone(),
+                size_bytes: 1,
+            }),
+            disk_format: v1::DiskFormat::Qcow2.into(),
+            ..v1::Image::default()
+        });
+        let first = Command::AdoptInstance(adopt(&cluster.state, &held).expect("a command").into());
+        assert_eq!(version::needed(&first), version::V4);
+        cluster.done(first);
+        let image = cluster.state.images.get(&cluster.instance(id).image);
+        assert!(image.is_some_and(|image| is_image_of(image, &held)));
+        let second = adopt(&cluster.state, &held).expect("a command");
+        assert_eq!(second.new_image, None);
     }
 
     #[test]

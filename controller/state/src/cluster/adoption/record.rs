@@ -3,12 +3,23 @@
 use nube_types::{NodeId, VolumeId};
 
 use super::{AdoptInstance, NewRecord, final_refusal, refuse};
-use crate::command::LaunchInstances;
+use crate::cluster::version;
+use crate::command::{LaunchInstances, RegisterImage};
 use crate::compute::instance::{self, Instance};
 use crate::network::network;
 use crate::storage::backup::Origin;
-use crate::storage::volume;
+use crate::storage::{image, volume};
 use crate::{Image, Outcome, Refusal, State, resource};
+
+/// Records the image of an adopted disk. Neither quotas nor limits apply, because the guest cannot
+/// start without it.
+pub(super) fn create_image(state: &mut State, command: &RegisterImage) -> Result<(), Refusal> {
+    let record = image::new_record(state, command)?;
+    let note = image::command::note_register(state, command);
+    state.notes.push(note);
+    image::insert(state, record);
+    Ok(())
+}
 
 /// Launches a record for an unknown instance, and gives it the identity that its guest has.
 pub(super) fn create(
@@ -30,7 +41,7 @@ pub(super) fn create(
     }
     let launched = match new.root {
         Some(root) => launch_from_volume(state, command.node, &new.launch, root),
-        None => instance::launch::launch(state, &new.launch),
+        None => launch_from_image(state, &new.launch),
     };
     launched.map_err(|refusal| final_refusal(disk, refusal))?;
     let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
@@ -48,6 +59,22 @@ pub(super) fn create(
     network::touch(state, instance.network);
     instance::store(state, instance);
     Ok(())
+}
+
+/// Launches the record of an instance with a disk of its own. Its image may be a template that the
+/// parent has offered only after the backup, so that offer is made for the time of the launch.
+fn launch_from_image(state: &mut State, launch: &LaunchInstances) -> Result<Outcome, Refusal> {
+    let id = launch.image;
+    let lacks_offer = state.images.get(&id).is_some_and(|image| {
+        !image.for_children && !image.deleted && !image.is_for(state, launch.project)
+    });
+    if !lacks_offer || version::current(state) < version::V4 {
+        return instance::launch::launch(state, launch);
+    }
+    state.images.update(&id, |image| image.for_children = true);
+    let launched = instance::launch::launch(state, launch);
+    state.images.update(&id, |image| image.for_children = false);
+    launched
 }
 
 /// Launches the record of an instance that boots from a volume on its host.

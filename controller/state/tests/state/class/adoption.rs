@@ -1,17 +1,20 @@
 //! A student's server that has moved to [`SPARE`] since the cluster's backup.
 
-use nube_state::command::{AdoptInstance, InspectNode};
+use nube_state::cluster::adoption::NewRecord;
+use nube_state::command::{AdoptInstance, InspectNode, LaunchOptions, RegisterImage};
 use nube_state::compute::instance::sleep::Request;
+use nube_state::network::network;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::displaced::Copies;
 use nube_state::storage::loss::explanation;
-use nube_state::{Command, DesiredState};
-use nube_types::PlacementEpoch;
+use nube_state::{Command, DesiredState, HostFailurePolicy};
+use nube_types::{ImageId, InstanceId, PlacementEpoch};
 
 use super::reset::to_template;
 use super::{HOUR_MS, set_hours, term};
-use crate::fixture::{self, IMAGE};
-use crate::storage::restore::cloud::Cloud;
+use crate::fixture::class::TEACHER;
+use crate::fixture::{self, IMAGE, PROJECT};
+use crate::storage::restore::cloud::{Cloud, new_launch};
 use crate::storage::restore::{SPARE, VM, loss};
 
 const DISK: Origin = Origin::Instance(VM);
@@ -25,6 +28,7 @@ fn adopt(cloud: &Cloud, is_running: bool) -> Command {
         disk: cloud.instance(VM).disk,
         is_running,
         volumes: Vec::new(),
+        new_image: None,
         new: None,
     }))
 }
@@ -109,4 +113,41 @@ fn a_reset_from_before_the_copy_was_found_does_not_touch_the_adopted_disk() {
     assert!(cloud.instance(VM).is_metered(cloud.state()));
     assert_eq!(cloud.due_handout(), Some(1));
     assert!(!cloud.may_overwrite());
+}
+
+#[test]
+fn an_unknown_server_brings_its_template_back_without_offering_it() {
+    let (id, template) = (InstanceId(77), ImageId(77));
+    let mut cloud = term();
+    let disk = cloud.instance(VM).disk;
+    let mut launch = new_launch(id, SPARE, HostFailurePolicy::Keep);
+    launch.image = template;
+    launch.options = Some(LaunchOptions {
+        disk: Some(disk),
+        ..LaunchOptions::default()
+    });
+    cloud.done(Command::AdoptInstance(Box::new(AdoptInstance {
+        node: SPARE,
+        id,
+        epoch: PlacementEpoch(1),
+        image: template,
+        disk,
+        is_running: true,
+        volumes: Vec::new(),
+        new: Some(NewRecord {
+            launch,
+            mac: network::mac(77),
+            hardware: cloud.instance(VM).hardware(),
+            mtu: None,
+            prefix: None,
+            root: None,
+        }),
+        new_image: Some(RegisterImage {
+            project: TEACHER,
+            ..fixture::image(template, "adopted")
+        }),
+    })));
+    assert_eq!(cloud.instance(id).image, template);
+    let image = cloud.state().images.get(&template).expect("it is recorded");
+    assert!(!image.is_for(cloud.state(), PROJECT));
 }

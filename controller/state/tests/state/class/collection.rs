@@ -204,6 +204,7 @@ fn a_disk_that_is_found_on_another_host_is_collected_after_its_adoption() {
         disk: server.disk,
         is_running: true,
         volumes: Vec::new(),
+        new_image: None,
         new: None,
     })));
     assert!(is_waiting(&cloud));

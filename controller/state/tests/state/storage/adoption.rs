@@ -25,6 +25,7 @@ fn adopt(id: InstanceId, node: NodeId, epoch: u32) -> AdoptInstance {
         disk: DISK,
         is_running: true,
         volumes: vec![VOLUME],
+        new_image: None,
         new: None,
     }
 }

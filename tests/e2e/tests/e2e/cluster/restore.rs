@@ -31,6 +31,7 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
         launch micro-container --name moved
         launch micro-container --name deleted
         launch micro-container --name rebuilt
+        launch micro-container --name renewed
         image create golden --from rebuilt
         volume create unused --size 32M";
     ctl(
@@ -42,6 +43,8 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
     let after = "
         delete deleted --wait
         rebuild rebuilt golden --yes
+        image create newer --from renewed
+        rebuild renewed newer --yes
         launch micro-container --name new
         launch micro-container --name unwanted
         volume create later --size 32M
@@ -53,7 +56,7 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
         "new",
         "echo a >/mnt/unused/f; echo b >/mnt/later/f; sync",
     )?;
-    for name in ["moved", "rebuilt", "new"] {
+    for name in ["moved", "rebuilt", "renewed", "new"] {
         cloud.ssh(name, &[&format!("echo {name} >/srv/data; sync")])?;
     }
     let unwanted = id(cloud, "show unwanted")?;
@@ -99,7 +102,7 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
         "new",
         "it still runs"
     );
-    for name in ["moved", "rebuilt", "new"] {
+    for name in ["moved", "rebuilt", "renewed", "new"] {
         ctl(cloud, &format!("stop {name} --wait\nstart {name} --wait"))?;
         assert_eq!(cloud.ssh(name, &["cat /srv/data"])?, name);
     }

@@ -165,6 +165,7 @@ fn an_unknown_instance_is_adopted_after_its_root_volume() {
         disk,
         is_running: true,
         volumes: vec![ROOT],
+        new_image: None,
         new: Some(NewRecord {
             launch,
             mac: network::mac(7),
@@ -210,6 +211,7 @@ fn an_adopted_root_volume_is_not_outdated_by_an_earlier_rebuild() {
         disk: cloud.instance(VM).disk,
         is_running: true,
         volumes: vec![ROOT],
+        new_image: None,
         new: None,
     })));
     let root = cloud.volume(ROOT);
