@@ -27,6 +27,17 @@ pub fn with_metadata(status: &Status, metadata: HashMap<String, String>) -> Stat
     Status::with_error_details(status.code(), status.message(), details)
 }
 
+/// The same error. If it is about a quota, its text ends with the advice.
+pub fn with_quota_advice(status: Status, advice: &str) -> Status {
+    let details = status.get_error_details();
+    let reason = details.error_info().map(|info| info.reason.as_str());
+    if reason != Some("QUOTA_EXCEEDED") {
+        return status;
+    }
+    let text = format!("{}; {advice}", status.message());
+    Status::with_error_details(status.code(), text, details)
+}
+
 fn plain(code: Code, reason: &str, text: String) -> Status {
     with_reason(code, reason, text, ErrorDetails::new())
 }
@@ -243,6 +254,21 @@ mod test {
             status.get_details_error_info().expect("info").reason,
             "INVALID_FIELD"
         );
+    }
+
+    #[test]
+    fn only_an_exceeded_quota_gets_advice_on_quotas() {
+        let exceeded = from_refusal(&Refusal::QuotaExceeded {
+            resource: "instances".to_owned(),
+            limit: 2,
+            used: 2,
+            asked: 1,
+        });
+        let advised = with_quota_advice(exceeded, "raise it");
+        assert_eq!(advised.code(), Code::ResourceExhausted);
+        assert!(advised.message().ends_with("; raise it"), "{advised}");
+        let other = with_quota_advice(invalid("name", "too long"), "raise it");
+        assert!(!other.message().contains("raise it"), "{other}");
     }
 
     #[test]

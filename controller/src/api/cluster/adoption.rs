@@ -9,6 +9,7 @@ use nube_proto::agent::v1::{HeldInstance, HeldVolume, Inventory};
 use nube_proto::v1;
 use nube_state::billing::account;
 use nube_state::command::{AdoptVolume, CreateVolume, DiscardDisk};
+use nube_state::identity::child;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::stray;
 use nube_state::storage::volume::{Backend, Content};
@@ -137,7 +138,30 @@ pub async fn adopt(
             volume_command(state, (node, id, &inventory), permit.project, &change)
         }
     };
-    mutate(context, &change, &permit, command).await.map(drop)
+    let adopted = mutate(context, &change, &permit, command).await;
+    adopted.map(drop).map_err(|error| {
+        let held = held_instance(&inventory, disk).ok();
+        let advice = quota_advice(&context.views.now(), held, permit.project);
+        status::with_quota_advice(error, &advice)
+    })
+}
+
+/// Returns how to raise the quota of the instance's project, or else that of `project`.
+fn quota_advice(state: &State, held: Option<&HeldInstance>, project: ProjectId) -> String {
+    let network = held.and_then(|held| state.networks.get(&held.network_id.parse().ok()?));
+    let project = network.map_or(project, |network| network.project);
+    let name = account::project_name(state, project);
+    let command = match child::parent_of(state, project) {
+        Some(parent) => {
+            let parent_name = account::project_name(state, parent);
+            format!("child update {name} --project {parent_name}")
+        }
+        None => format!("project quota {name}"),
+    };
+    format!(
+        "`cloudctl {command}` raises it with --instances, --vcpus, --memory-mib and --disk-mib; \
+         then adopt it again"
+    )
 }
 
 /// Returns the command that turns a host's copy into a volume. If the state does not know the
