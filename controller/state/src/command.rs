@@ -192,7 +192,7 @@ commands! {
     58 since 0 OfferImage(c: OfferImage) => image::offer::offer, Before image::offer::note;
     /// All or none: refused while one of them is in use.
     59 since 0 DeleteImageVersions(c: DeleteImageVersions)
-        => image::delete_versions, Before image::note_delete_versions;
+        => image::delete_versions, Before image::command::note_delete_versions;
     /// Proposed by the leader once every controller supports the version.
     60 since 0 RaiseClusterVersion(c: RaiseClusterVersion) => version::raise, Before version::note;
     /// All that were issued so far, except the caller's.

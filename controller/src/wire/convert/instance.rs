@@ -338,7 +338,6 @@ pub fn inherited_behavior(source: Option<Behavior>) -> Option<v1::InstanceBehavi
 #[cfg(test)]
 mod test {
     use nube_state::Command;
-    use nube_state::storage::backup::Origin;
     use nube_types::NodeId;
 
     use super::*;

@@ -170,12 +170,7 @@ pub(crate) fn adopt_instance(
     let disk = Origin::Instance(id);
     check_idle(state, node, disk)?;
     state.atomically(|state| {
-        if let Some(new_image) = &command.new_image {
-            record::create_image(state, new_image)?;
-        }
-        if let Some(new) = &command.new {
-            record::create(state, command, new)?;
-        }
+        record::create_missing(state, command)?;
         let existing = state.instances.get(&id);
         let existing = existing.filter(|instance| instance.desired != DesiredState::Deleted);
         let mut instance = existing

@@ -428,14 +428,6 @@ pub(crate) fn delete_versions(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions) -> Note {
-    let image = state.images.get(&command.image);
-    let name = image.map_or_else(String::new, |image| image.name().to_string());
-    Note::new("image.delete", Kind::Image, command.image, name)
-        .in_project(command.project)
-        .detail("all versions")
-}
-
 /// Ends an image's billing and deletes it. If other projects still use it, a record that is marked
 /// as deleted stays for them.
 fn remove(state: &mut State, id: ImageId) {

@@ -11,9 +11,19 @@ use crate::storage::backup::Origin;
 use crate::storage::{image, volume};
 use crate::{Image, Outcome, Refusal, State, resource};
 
+pub(super) fn create_missing(state: &mut State, command: &AdoptInstance) -> Result<(), Refusal> {
+    if let Some(new_image) = &command.new_image {
+        create_image(state, new_image)?;
+    }
+    match &command.new {
+        Some(new) => create_instance(state, command, new),
+        None => Ok(()),
+    }
+}
+
 /// Records the image of an adopted disk. Neither quotas nor limits apply, because the guest cannot
 /// start without it.
-pub(super) fn create_image(state: &mut State, command: &RegisterImage) -> Result<(), Refusal> {
+fn create_image(state: &mut State, command: &RegisterImage) -> Result<(), Refusal> {
     let record = image::new_record(state, command)?;
     let note = image::command::note_register(state, command);
     state.notes.push(note);
@@ -22,7 +32,7 @@ pub(super) fn create_image(state: &mut State, command: &RegisterImage) -> Result
 }
 
 /// Launches a record for an unknown instance, and gives it the identity that its guest has.
-pub(super) fn create(
+fn create_instance(
     state: &mut State,
     command: &AdoptInstance,
     new: &NewRecord,

@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 use nube_types::{ImageId, InstanceId, Mib, Name, ProjectId};
 
 use crate::cluster::event::Note;
-use crate::storage::image::ExposedPort;
+use crate::storage::image::{DeleteImageVersions, ExposedPort};
 use crate::{Blob, Datasource, DiskFormat, DiskUse, Firmware, Image, Kind, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -82,4 +82,12 @@ pub(crate) fn note_register(_: &State, command: &RegisterImage) -> Note {
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: ImageId) -> Note {
     Note::about::<Image>("image.delete", state, &id).in_project(project)
+}
+
+pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions) -> Note {
+    let image = state.images.get(&command.image);
+    let name = image.map_or_else(String::new, |image| image.name().to_string());
+    Note::new("image.delete", Kind::Image, command.image, name)
+        .in_project(command.project)
+        .detail("all versions")
 }
