@@ -1,8 +1,8 @@
 //! Reads security groups and changes their rules.
 
 use nube_proto::v1::{
-    AddSecurityRuleRequest, GetSecurityGroupRequest, RemoveSecurityRuleRequest, SecurityGroup,
-    SecurityRule,
+    AddSecurityRuleRequest, ChangeSecurityRulesRequest, GetSecurityGroupRequest,
+    RemoveSecurityRuleRequest, SecurityGroup, SecurityRule,
 };
 
 use crate::Client;
@@ -13,7 +13,8 @@ pub async fn get(client: &Client, security_group: String) -> Result<SecurityGrou
     client.call("show security group", request).await
 }
 
-/// Adds all rules or none. `request_id` gets a different name for each mutation.
+/// Adds those of the rules that the group lacks, or none if one is refused. `request_id` gets a
+/// different name for each mutation.
 pub async fn add_rules(
     client: &Client,
     group: &str,
@@ -23,29 +24,21 @@ pub async fn add_rules(
     if let [rule] = rules {
         return add_rule(client, request_id("add 0"), group, rule).await;
     }
-    let before = get(client, group.to_owned()).await?;
-    let mut current = before.clone();
-    for (index, rule) in rules.iter().enumerate() {
-        let error = match add_rule(client, request_id(&format!("add {index}")), group, rule).await {
-            Ok(group) => {
-                current = group;
-                continue;
-            }
-            Err(error) => error,
-        };
-        // Roll back: remove each rule that is new and has the ports of a requested one.
-        for added in current.rules {
-            let ports = (added.port_min, added.port_max);
-            let has_ports = rules
-                .iter()
-                .any(|rule| (rule.port_min, rule.port_max) == ports);
-            if has_ports && before.rules.iter().all(|rule| rule.id != added.id) {
-                remove_rule(client, request_id(&added.id), current.id.clone(), added.id).await?;
-            }
-        }
-        return Err(error);
+    let request = ChangeSecurityRulesRequest {
+        request_id: request_id("add all"),
+        security_group: group.to_owned(),
+        add: rules.to_vec(),
+        ..Default::default()
+    };
+    match client.call("add rule", request).await {
+        Err(error) if error.reason() == "DUPLICATE_RULE" => {}
+        result => return result,
     }
-    Ok(current)
+    // The rules are valid and have room by now. Added by itself, one that exists changes nothing.
+    for (index, rule) in rules.iter().enumerate() {
+        add_rule(client, request_id(&format!("add {index}")), group, rule).await?;
+    }
+    get(client, group.to_owned()).await
 }
 
 async fn add_rule(

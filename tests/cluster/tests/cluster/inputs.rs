@@ -97,7 +97,9 @@ fn rules_take_port_lists_and_refuse_nobody() -> anyhow::Result<()> {
             .refused(1)?
             .contains("reversed")
     );
-    add("80,443,8000:8100", "Web_v1.2")?.ok()?;
+    add("80,443", "Web_v1.2")?.ok()?;
+    // A rule that exists does not keep the others from being added.
+    add("443,8000:8100", "Web_v1.2")?.ok()?;
     let group = cloud.json(&["security-group", "show", "Web_v1.2"])?;
     let rules = group["rules"].as_array().into_iter().flatten();
     let ports = rules.filter(|rule| rule["protocol"] == "tcp");
