@@ -141,7 +141,7 @@ commands! {
     35 since 0 RemoveSecurityRule { 0 project: ProjectId, 1 id: SecurityGroupId, 2 rule: SecurityRuleId }
         => security_group::remove_rule, After security_group::command::note_remove_rule;
     /// An empty list means the default group.
-    36 since 0 SetInstanceSecurityGroups { 0 project: ProjectId, 1 id: InstanceId, 2 groups: Vec<SecurityGroupId> }
+    36 since 0 SetInstanceSecurityGroups { 0 project: ProjectId, 1 id: InstanceId, 2 groups: Vec<SecurityGroupId>, 3 if_revision: Option<u64> }
         => security_group::set_of_instance, After security_group::command::note_of_instance;
     /// Refused while instances or rules refer to it.
     37 since 0 DeleteSecurityGroup { 0 project: ProjectId, 1 id: SecurityGroupId }

@@ -4,8 +4,9 @@
 use nube_proto::rpc::{self, Rpc};
 use nube_proto::v1;
 use prost::Message;
-use tonic::Status;
 use tonic::codegen::Bytes;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::Link;
 
@@ -54,10 +55,19 @@ pub(crate) async fn require(link: Link, (field, since): Field) -> Result<(), Sta
         .cluster_version_max
     {
         version_max if version_max >= since => Ok(()),
-        _ => Err(Status::failed_precondition(format!(
-            "this cluster does not support `{field}` yet; ask the operator to upgrade all \
-             controllers to {}",
-            env!("CARGO_PKG_VERSION")
-        ))),
+        _ => {
+            let text = format!(
+                "this cluster does not support `{field}` yet; ask the operator to upgrade all \
+                 controllers to {}",
+                env!("CARGO_PKG_VERSION")
+            );
+            // A controller that knows the field gives this reason until the others do too.
+            let info = ErrorDetails::with_error_info("UPGRADE_PENDING", "nube", []);
+            Err(Status::with_error_details(
+                Code::FailedPrecondition,
+                text,
+                info,
+            ))
+        }
     }
 }

@@ -2,18 +2,19 @@
 
 pub mod args;
 
+use std::collections::BTreeSet;
+
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_client::security_group::{add_rules, get, remove_rule};
+use nube_client::security_group::{add_rules, edit_groups_of, get, remove_rule};
 use nube_present::resource::network::security_group::rules;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
-    SecurityGroup, SetInstanceSecurityGroupsRequest, TrafficDirection,
+    SecurityGroup, TrafficDirection,
 };
 
 use self::args::{AddRule, Members, SecurityGroup as Verb};
 use crate::commands::App;
-use crate::commands::compute::instance;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
@@ -78,21 +79,18 @@ async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
 
 /// Attaches or detaches groups. Each is resolved to its name, by which the instance lists it.
 async fn change(app: &App, client: &Client, members: Members, attach: bool) -> Result<()> {
-    let current = instance::get(client, &members.instance).await?;
-    let mut groups = current.security_groups;
+    let mut names = Vec::new();
     for named in members.groups {
-        let name = get(client, named).await?.name;
-        groups.retain(|attached| *attached != name);
-        if attach {
-            groups.push(name);
-        }
+        names.push(get(client, named).await?.name);
     }
-    let request = SetInstanceSecurityGroupsRequest {
-        request_id: client.request_id(),
-        instance: current.id,
-        security_groups: groups,
+    let edit = |groups: &mut BTreeSet<String>| {
+        match attach {
+            true => groups.extend(names.iter().cloned()),
+            false => groups.retain(|name| !names.contains(name)),
+        }
+        Ok(())
     };
-    let updated = client.call("set security groups", request).await?;
+    let updated = edit_groups_of(client, client.request_id(), &members.instance, edit).await?;
     let text = format!(
         "{} has {}",
         updated.name,

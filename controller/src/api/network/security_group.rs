@@ -332,10 +332,16 @@ impl SecurityGroupService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
+        let if_revision = (change.if_revision != 0).then_some(change.if_revision);
         let set = |state: &State| {
             let id = resolve::instance(state, project, &change.instance)?.id;
             let groups = groups(state, project, &change.security_groups)?;
-            Ok(Command::SetInstanceSecurityGroups(project, id, groups))
+            Ok(Command::SetInstanceSecurityGroups(
+                project,
+                id,
+                groups,
+                if_revision,
+            ))
         };
         let done = mutate(&self.context, &change, &permit, set).await?;
         instance::changed(&done, &permit)

@@ -596,7 +596,7 @@ fn reports_of_unknown_hosts_and_projects_in_use() {
         ("not found", Command::ReleaseAddress(OTHER, AddressId(52))),
         (
             "not found",
-            Command::SetInstanceSecurityGroups(OTHER, WEB, Vec::new()),
+            Command::SetInstanceSecurityGroups(OTHER, WEB, Vec::new(), None),
         ),
         (
             "not found",
@@ -623,4 +623,25 @@ fn reports_of_unknown_hosts_and_projects_in_use() {
     );
     cluster.done(Command::ReleaseAddress(OTHER, AddressId(55)));
     cluster.done(Command::DeleteProject(OTHER));
+}
+
+#[test]
+fn a_list_of_groups_that_was_read_before_a_detach_is_refused() {
+    let mut cluster = furnished();
+    let set = |groups: &[u64], revision| {
+        let groups = groups.iter().copied().map(SecurityGroupId).collect();
+        Command::SetInstanceSecurityGroups(PROJECT, WEB, groups, Some(revision))
+    };
+    let read_at = cluster.instance(WEB).revision;
+    assert_eq!(nube_state::cluster::version::needed(&set(&[], read_at)), 4);
+    cluster.done(set(&[], read_at));
+    let refusal = cluster.refused(set(&[40, 41], read_at));
+    assert!(
+        matches!(refusal, Refusal::ResourceChanged { .. }),
+        "{refusal}"
+    );
+
+    let read_at = cluster.instance(WEB).revision;
+    cluster.done(set(&[41], read_at));
+    assert_eq!(cluster.instance(WEB).security_groups, [SecurityGroupId(41)]);
 }

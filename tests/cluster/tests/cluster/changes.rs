@@ -99,6 +99,36 @@ pub fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
     entries.filter_map(|entry| entry[field].as_str()).collect()
 }
 
+/// Attaches three groups to `web` and detaches a fourth at the same time, and then undoes that.
+fn change_groups_at_once(cloud: &Cloud) -> Result<()> {
+    await_version(cloud, 4)?;
+    for name in ["old", "a", "b", "c"] {
+        ctl(cloud, &format!("security-group create {name}"))?;
+    }
+    let id = uuid::Uuid::new_v4();
+    let attach = format!("security-group attach web old --request-id {id}");
+    assert_eq!(ctl(cloud, &attach)?, ctl(cloud, &attach)?, "a retry");
+
+    let mut clients = Vec::new();
+    for change in [
+        "attach web a",
+        "detach web old",
+        "attach web b",
+        "attach web c",
+    ] {
+        let line = format!("security-group {change}");
+        clients.push(cloud.command(&words(&line))?.spawn()?);
+    }
+    for mut client in clients {
+        ensure!(client.wait()?.success(), "a change has failed");
+    }
+    let shown = json(cloud, "show web")?;
+    let mut groups: Vec<String> = serde_json::from_value(shown["security_groups"].clone())?;
+    groups.sort();
+    assert_eq!(groups, ["a", "b", "c", "default"]);
+    ctl(cloud, "security-group detach web a b c").map(drop)
+}
+
 #[test]
 #[ignore = "suite compute"]
 fn resources_change_and_a_tenant_needs_only_its_file() -> Result<()> {
@@ -113,6 +143,7 @@ fn resources_change_and_a_tenant_needs_only_its_file() -> Result<()> {
     rebuild(&cloud)?;
     labels::of_each_kind(&cloud)?;
     labels::concurrent_edits(&cloud)?;
+    change_groups_at_once(&cloud)?;
     tenant.sees_only_its_project(&cloud)?;
     tenant.past_usage_keeps_its_label()?;
     change_keys(&cloud)?;

@@ -174,8 +174,10 @@ pub(crate) fn set_of_instance(
     project: ProjectId,
     id: InstanceId,
     requested: Vec<SecurityGroupId>,
+    if_revision: Option<u64>,
 ) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, project, id)?.clone();
+    resource::check_revision(Kind::Instance, instance.revision, if_revision)?;
     instance.security_groups = chosen(state, project, Some(instance.network), &requested)?;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))

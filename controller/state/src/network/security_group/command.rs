@@ -133,6 +133,7 @@ pub(crate) fn note_of_instance(
     project: ProjectId,
     id: InstanceId,
     groups: Vec<SecurityGroupId>,
+    _: Option<u64>,
 ) -> Note {
     let texts: Vec<String> = groups.iter().map(SecurityGroupId::to_string).collect();
     let detail = match texts.is_empty() {

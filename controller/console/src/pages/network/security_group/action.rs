@@ -1,19 +1,19 @@
 //! Forms that create and delete security groups, change their rules, and apply them to instances.
 
+use std::collections::BTreeSet;
+
 use nube_client::error::{Error, Exit, Result};
 use nube_client::security_group as calls;
-use nube_present::resource::network::security_group::{default_name, rules};
+use nube_present::resource::network::security_group::rules;
 use nube_present::view::View;
 use nube_proto::v1::{
-    CreateSecurityGroupRequest, DeleteSecurityGroupRequest, GetInstanceRequest, SecurityGroup,
-    SetInstanceSecurityGroupsRequest, TrafficDirection,
+    CreateSecurityGroupRequest, DeleteSecurityGroupRequest, SecurityGroup, TrafficDirection,
 };
 use nube_types::port::parse_ranges;
 
 use super::{first_groups, get, named_rules, path};
 use crate::action::Done;
 use crate::pages::choice;
-use crate::pages::network::network;
 use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form};
 use crate::visit::Visit;
@@ -165,26 +165,13 @@ async fn remove_form(visit: Visit) -> Result<Form> {
 /// Adds the URL's group to the security groups of the form's instance, or removes it from them.
 async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
     let group = get(&visit).await?;
-    let request = GetInstanceRequest {
-        instance: visit.get("instance"),
-        ..Default::default()
+    let edit = |groups: &mut BTreeSet<String>| {
+        groups.remove(&group.name);
+        groups.extend(is_applied.then(|| group.name.clone()));
+        Ok(())
     };
-    let instance = visit.client.call("show server", request).await?;
-    let network = network::find(&visit, instance.network_id).await?;
-    let mut security_groups = instance.security_groups;
-    security_groups.retain(|name| *name != group.name);
-    security_groups.extend(is_applied.then(|| group.name.clone()));
-    // An empty list stands for the default group. A repeated removal finds that group on the
-    // instance, and must still send the same request as the first one.
-    if security_groups == [default_name(&network)] {
-        security_groups.clear();
-    }
-    let request = SetInstanceSecurityGroupsRequest {
-        request_id: visit.request_id(),
-        instance: instance.id,
-        security_groups,
-    };
-    let updated = visit.client.call("set security groups", request).await?;
+    let instance = visit.get("instance");
+    let updated = calls::edit_groups_of(&visit.client, visit.request_id(), &instance, edit).await?;
     let groups = updated.security_groups.join("`, `");
     Ok(Done::go(
         path(&group),

@@ -8,7 +8,7 @@ use nube_client::security_group as calls;
 use nube_present::resource::network::security_group::default_name;
 use nube_proto::v1::{
     ChangeSecurityRulesRequest, CreateSecurityGroupRequest, DeleteSecurityGroupRequest, Instance,
-    SecurityGroup, SecurityRule, SetInstanceSecurityGroupsRequest, TrafficDirection,
+    SecurityGroup, SecurityRule, TrafficDirection,
 };
 use nube_types::limits::EXPOSED_PORTS_PER_LAUNCH_MAX;
 
@@ -184,29 +184,21 @@ pub async fn discard_group(visit: &Visit, name: String) {
 /// ports replaces the earlier ones.
 pub async fn open(visit: &Visit, instance: &Instance, ports: &[Port]) -> Result<()> {
     let mut ports = BTreeSet::from_iter(ports.iter().copied());
-    let mut kept = Vec::new();
     let mut replaced = Vec::new();
     for group in super::of_instance(visit, instance).await? {
         let joined = unchanged_ports(&group).map(|earlier| &ports | &BTreeSet::from_iter(earlier));
-        match joined.filter(|joined| joined.len() <= EXPOSED_PORTS_PER_LAUNCH_MAX) {
-            Some(joined) => {
-                ports = joined;
-                replaced.push(group.name);
-            }
-            None => kept.push(group.name),
+        if let Some(joined) = joined.filter(|joined| joined.len() <= EXPOSED_PORTS_PER_LAUNCH_MAX) {
+            ports = joined;
+            replaced.push(group.name);
         }
     }
     let group = prepare_group(visit, &Vec::from_iter(ports)).await?;
     if instance.security_groups.contains(&group) {
         return Ok(());
     }
-    kept.push(group.clone());
-    let request = SetInstanceSecurityGroupsRequest {
-        request_id: visit.request_id_of("apply group"),
-        instance: instance.id.clone(),
-        security_groups: kept,
-    };
-    let applied = visit.client.call("open the firewall", request).await;
+    let edit = |groups: &mut BTreeSet<String>| replace_groups(groups, &replaced, &group);
+    let request_id = visit.request_id_of("apply group");
+    let applied = calls::edit_groups_of(&visit.client, request_id, &instance.id, edit).await;
     let unused = match &applied {
         Ok(_) => replaced,
         Err(error) if error.exit() == Exit::Unavailable => Vec::new(),
@@ -218,9 +210,32 @@ pub async fn open(visit: &Visit, instance: &Instance, ports: &[Port]) -> Result<
     applied.map(drop)
 }
 
+/// Refuses if one of the `replaced` groups was detached meanwhile, because `joined` has its ports too.
+fn replace_groups(groups: &mut BTreeSet<String>, replaced: &[String], joined: &str) -> Result<()> {
+    if !groups.contains(joined) && replaced.iter().any(|name| !groups.contains(name)) {
+        let text = "The server's firewall was changed meanwhile.";
+        return Err(Error::new(Exit::Conflict, text).hint("Open the ports again."));
+    }
+    groups.retain(|name| !replaced.contains(name));
+    groups.insert(joined.to_owned());
+    Ok(())
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn the_ports_of_a_group_that_was_just_detached_stay_closed() {
+        let replaced = ["open-22".to_owned()];
+        let mut groups = BTreeSet::from(["default".to_owned()]);
+        let error = replace_groups(&mut groups, &replaced, "open-22-80").expect_err("detached");
+        assert_eq!(error.exit(), Exit::Conflict);
+
+        groups.insert("open-22".to_owned());
+        replace_groups(&mut groups, &replaced, "open-22-80").expect("attached");
+        assert_eq!(Vec::from_iter(groups), ["default", "open-22-80"]);
+    }
 
     #[test]
     fn equal_sets_of_ports_share_a_group() {
