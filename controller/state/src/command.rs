@@ -216,7 +216,7 @@ commands! {
     71 since 1 SetPrepaid { 0 project: ProjectId, 1 is_prepaid: bool }
         => account::set_prepaid, After account::note_prepaid;
     /// `None` removes it.
-    72 since 1 SetBudget { 0 project: ProjectId, 1 budget: Option<Budget> }
+    72 since 1 SetBudget { 0 project: ProjectId, 1 budget: Option<Budget>, 2 if_etag: Option<u64> }
         => budget::set, After budget::note_set;
     /// Does nothing unless a limit was newly reached.
     73 since 1 EnforceBudget { 0 project: ProjectId } => budget::enforce;

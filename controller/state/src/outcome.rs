@@ -242,8 +242,8 @@ pub enum Refusal {
         #[n(1)]
         min: String,
     },
-    /// A name now refers to another resource, so the proposer resolves it again. Never shown to
-    /// clients.
+    /// A name now refers to another resource, or a budget has changed since the proposer read it. The
+    /// proposer builds the command again. Never shown to clients.
     #[n(27)]
     #[error("{kind} `{reference}` changed after its name was resolved")]
     StaleName {

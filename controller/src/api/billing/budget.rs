@@ -6,6 +6,7 @@ use nube_proto::v1::budget_service_server::BudgetService;
 use nube_state::billing::budget::{self, Action, Budget, Threshold};
 use nube_state::billing::ledger::Ledger;
 use nube_state::billing::{account, invoice};
+use nube_state::cluster::version;
 use nube_state::command::AddCredit;
 use nube_state::identity::child;
 use nube_state::{Account, Command, Kind, State};
@@ -66,7 +67,7 @@ fn requested_budget(
             "the `etag` of a budget, or empty",
         ));
     }
-    if !request.if_etag.is_empty() && request.if_etag != etag(current) {
+    if !request.if_etag.is_empty() && request.if_etag != etag(state, project) {
         return Err(status::changed(
             "the budget was changed meanwhile; read it again",
         ));
@@ -89,15 +90,8 @@ fn requested_budget(
     }))
 }
 
-/// Returns a short hash of the budget, with which a client detects a concurrent change.
-fn etag(budget: Option<&Budget>) -> String {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&budget.map_or(0, |budget| budget.monthly.0).to_be_bytes());
-    for threshold in budget.into_iter().flat_map(|budget| &budget.thresholds) {
-        hasher.update(&threshold.percent.to_be_bytes());
-        hasher.update(threshold.action.word().as_bytes());
-    }
-    hex::encode(&hasher.finalize().as_bytes()[..ETAG_BYTES])
+fn etag(state: &State, project: ProjectId) -> String {
+    hex::encode(budget::etag(state, project).to_be_bytes())
 }
 
 fn show(state: &State, project: ProjectId) -> v1::Budget {
@@ -136,7 +130,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         prepaid: account.is_prepaid,
         runway: runway(state, project, Nanos(0)),
         as_of_ms: state.time.0,
-        etag: etag(budget),
+        etag: etag(state, project),
         suspension: convert::id_or_empty(account::suspension::reason(state, project)),
     }
 }
@@ -269,10 +263,11 @@ impl BudgetService for Service {
         // A stale view would bring back earlier thresholds, and accept an outdated etag.
         self.context.read().await?;
         let set = |state: &State| {
-            Ok(Command::SetBudget(
-                project,
-                requested_budget(state, project, &change)?,
-            ))
+            let new = requested_budget(state, project, &change)?;
+            // If another change gets ahead of this command, the request is checked again.
+            let is_checked = version::current(state) >= version::V4;
+            let if_etag = is_checked.then(|| budget::etag(state, project));
+            Ok(Command::SetBudget(project, new, if_etag))
         };
         self.change(&permit, &change, set).await
     }

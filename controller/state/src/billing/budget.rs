@@ -24,7 +24,7 @@ use crate::compute::instance::Instance;
 use crate::compute::instance::sleep::hold;
 use crate::compute::timetable;
 use crate::identity::{child, project};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Kind, Outcome, Refusal};
 use crate::site::mail::{self, Topic};
 use crate::site::webhook::{self, Notice};
 use crate::state::State;
@@ -428,12 +428,32 @@ fn put(state: &mut State, mut account: Account) {
     state.accounts.put(account);
 }
 
+/// Returns a short hash of the project's budget, which reveals a concurrent change.
+pub fn etag(state: &State, project: ProjectId) -> u64 {
+    let account = state.accounts.get(&project);
+    let budget = account.and_then(|account| account.budget.as_ref());
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&budget.map_or(0, |budget| budget.monthly.0).to_be_bytes());
+    for threshold in budget.into_iter().flat_map(|budget| &budget.thresholds) {
+        hasher.update(&threshold.percent.to_be_bytes());
+        hasher.update(threshold.action.word().as_bytes());
+    }
+    let mut etag = [0; 8];
+    hasher.finalize_xof().fill(&mut etag);
+    u64::from_be_bytes(etag)
+}
+
 pub(crate) fn set(
     state: &mut State,
     project: ProjectId,
     budget: Option<Budget>,
+    if_etag: Option<u64>,
 ) -> Result<Outcome, Refusal> {
     project::find(state, project)?;
+    if if_etag.is_some_and(|expected| expected != etag(state, project)) {
+        let (kind, reference) = (Kind::Project, project.to_string());
+        return Err(Refusal::StaleName { kind, reference });
+    }
     budget.as_ref().map_or(Ok(()), Budget::check)?;
     let first = books::first_open(state);
     let now = UtcMonth::containing(state.time);
@@ -461,7 +481,12 @@ pub(crate) fn set(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note_set(state: &State, project: ProjectId, budget: Option<Budget>) -> Note {
+pub(crate) fn note_set(
+    state: &State,
+    project: ProjectId,
+    budget: Option<Budget>,
+    _: Option<u64>,
+) -> Note {
     let Some(budget) = budget else {
         return account::note("budget.delete", state, project);
     };

@@ -194,6 +194,7 @@ fn has_fields_of_version_4(command: &Command) -> bool {
             !evacuation.staying.is_empty()
         }
         Command::UpdateInstance(update) => update.stop_timeout_s.is_some(),
+        Command::SetBudget(_, _, if_etag) => if_etag.is_some(),
         Command::SetInstanceSecurityGroups(_, _, _, if_revision) => if_revision.is_some(),
         Command::SetClusterBackupSchedule(Some(plan)) => {
             plan.is_encrypted || plan.s3.as_ref().is_some_and(|s3| s3.sends_checksums)

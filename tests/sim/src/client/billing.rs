@@ -60,7 +60,7 @@ fn unblock(state: &State, project: ProjectId) -> Option<Command> {
     Some(match account.is_exhausted {
         _ if account.suspension.is_some() => Command::SuspendProject(project, None),
         true => Command::SetPrepaid(project, false),
-        false => Command::SetBudget(project, None),
+        false => Command::SetBudget(project, None, None),
     })
 }
 
@@ -158,7 +158,7 @@ fn limit(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
                 thresholds: thresholds.collect(),
                 monthly: spent.saturating_add(cents(random, 1_000)),
             };
-            Command::SetBudget(project, Some(budget))
+            Command::SetBudget(project, Some(budget), None)
         }
         3 => Command::SetPrepaid(project, random.random_bool(0.8)),
         _ => {

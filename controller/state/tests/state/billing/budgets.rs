@@ -2,7 +2,7 @@
 
 use nube_billing::invoice::Credit;
 use nube_state::billing::account;
-use nube_state::billing::budget::{Action, credit_left, in_force};
+use nube_state::billing::budget::{Action, credit_left, etag, in_force};
 use nube_state::command::{PowerAction, Tick};
 use nube_state::{Command, DesiredState, InstanceState, Reason, Refusal, codec};
 use nube_types::{ImageId, InstanceId, Nanos};
@@ -147,7 +147,7 @@ fn refuse_blocks_what_adds_to_the_bill_but_never_a_stop_or_a_delete() {
         assert_limited(&mut cluster, command, "reached its budget");
     }
     let mut lifted = cluster.clone();
-    lifted.done(Command::SetBudget(PROJECT, None));
+    lifted.done(Command::SetBudget(PROJECT, None, None));
     for command in growth {
         lifted.done(command);
     }
@@ -201,4 +201,24 @@ fn granted_credit_pays_before_vat_and_paid_credit_after_it() {
     assert_limited(&mut cluster, start, "credit is used up");
     cluster.done(credit(cents(123), false));
     cluster.power(VM, PowerAction::Start);
+}
+
+#[test]
+fn a_change_that_was_built_on_an_earlier_budget_is_refused() {
+    let mut cluster = cloud();
+    cluster.done(budget(cents(1_000), &[(80, Action::Warn)]));
+    let remove = |cluster: &TestCluster| {
+        Command::SetBudget(PROJECT, None, Some(etag(&cluster.state, PROJECT)))
+    };
+    let outdated = remove(&cluster);
+    assert_eq!(nube_state::cluster::version::needed(&outdated), 4);
+    cluster.done(hard_limit(10));
+    let refusal = cluster.refused(outdated);
+    assert!(matches!(refusal, Refusal::StaleName { .. }), "{refusal}");
+
+    cluster.done(remove(&cluster));
+    assert_eq!(
+        account::get_or_default(&cluster.state, PROJECT).budget,
+        None
+    );
 }

@@ -141,7 +141,10 @@ impl Year {
             monthly: Nanos(25 * EURO),
             thresholds: thresholds.into(),
         };
-        self.apply(LIMITED.id, Command::SetBudget(LIMITED.id, Some(budget)))
+        self.apply(
+            LIMITED.id,
+            Command::SetBudget(LIMITED.id, Some(budget), None),
+        )
     }
 
     pub(super) fn add_credit(&mut self, euros: i64, is_granted: bool) -> Result<()> {
