@@ -8,9 +8,9 @@ use nube_types::limits::{LINK_BYTES_PER_MS, TRAFFIC_REPORT_MS};
 use nube_types::{Labels, Mib, Name, NodeId, TimestampMs};
 
 use crate::billing::usage;
-use crate::cluster::event;
 use crate::cluster::event::Note;
 use crate::cluster::node::{Accelerator, Node, NodeFacts};
+use crate::cluster::{event, version};
 use crate::compute::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
@@ -257,7 +257,7 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
 
 /// Records the instances whose disks stay on a removed host.
 fn record_displaced(state: &mut State, node: NodeId) {
-    if crate::cluster::version::current(state) < crate::cluster::version::V3 {
+    if version::current(state) < version::V3 {
         return;
     }
     displaced::expire(state);
@@ -310,7 +310,7 @@ fn settle_stranded(state: &mut State, mut instance: Instance, host: &str) {
 pub(crate) fn is_owed(state: &State, instance: &Instance) -> bool {
     instance.state == InstanceState::Stopped
         && instance.applied_generation < instance.generation
-        && crate::cluster::version::current(state) >= 1
+        && version::current(state) >= 1
 }
 
 /// Returns whether the instance's host was removed.
@@ -319,13 +319,17 @@ pub(crate) fn is_stranded(state: &State, instance: &Instance) -> bool {
     host.is_some_and(|host| host.trust.gone)
 }
 
-/// Ends a run at the owner's request. On a removed host, it ends at the last heartbeat.
+/// Ends a run at the owner's request. On a removed or unreachable host, it ends at the last heartbeat,
+/// because a closed run cannot be corrected if the guest turns out to have died.
 pub(crate) fn end_run(state: &mut State, instance: &Instance, why: EndReason) {
     // It may have fallen asleep since its host last answered.
     let may_sleep = instance
         .sleep_policy()
         .is_some_and(|policy| policy.after_seconds.is_some());
-    let (at, why) = match is_stranded(state, instance) || may_sleep {
+    let host = state.nodes.get(&instance.node);
+    let may_have_died =
+        version::current(state) >= version::V4 && host.is_some_and(|host| !host.reachable);
+    let (at, why) = match is_stranded(state, instance) || may_sleep || may_have_died {
         true => {
             let proven = instance::observe::last_proof(state, instance);
             (proven, EndReason::HostLost)

@@ -149,6 +149,34 @@ fn a_host_that_is_lost_during_a_stop_bills_only_proven_time() {
 }
 
 #[test]
+fn a_guest_that_died_with_its_host_is_not_billed_until_its_stop_from_version_4() {
+    for (action, last) in [
+        (PowerAction::Stop, Is::Stopped),
+        (PowerAction::Delete, Is::Deleted),
+    ] {
+        for (version, end) in [(3, 900), (4, 105)] {
+            let mut cluster = accounted_cloud();
+            cluster.done(fixture::raise_version(version));
+            cluster.run(VM);
+            cluster.now_ms = 125_000;
+            cluster.done(fixture::reachable(NODE, false, at_ms(105_000)));
+            cluster.act(900, action);
+
+            cluster.now_ms = 1_000_000;
+            cluster.done(fixture::reachable(NODE, true, at_ms(105_000)));
+            let mut seen = fixture::observed(VM, last, cluster.instance(VM).generation);
+            seen.found_dead = true;
+            cluster.report(NODE, vec![seen]);
+            assert_eq!(
+                cluster.billed(),
+                [(0, Some(end))],
+                "{action:?} in {version}"
+            );
+        }
+    }
+}
+
+#[test]
 fn nothing_is_billed_after_a_hard_limit() {
     let mut cluster = accounted_cloud();
     cluster.done(budget(cents(100), &[(100, Action::Stop)]));
