@@ -2,6 +2,7 @@
 //! cluster.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 use nube_os::durable::{PUBLIC, SECRET, replace};
@@ -54,6 +55,7 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
     if args.if_due && Identity::load(files.clone()).is_ok_and(is_fresh) {
         return Ok(());
     }
+    await_next_second();
     let name = identity::new_operator_name();
     let leaf = issuer.issue_with_key(&config.cluster_id, Role::Operator, &name)?;
     let write = || {
@@ -69,6 +71,13 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
         files.certificate.display()
     );
     Ok(())
+}
+
+/// A revocation also covers the certificates that are issued in the rest of its second. A certificate
+/// that was numbered ahead instead would escape a revocation that follows it.
+fn await_next_second() {
+    let rest_ms = 1_000 - crate::time::wall().0 % 1_000;
+    std::thread::sleep(Duration::from_millis(rest_ms));
 }
 
 /// Writes a `client.toml` beside the directory `pki`, unless there is one. Otherwise only the first
@@ -133,7 +142,6 @@ fn certify(dir: &Path, issuer: &Issuer, cluster_id: &str) -> anyhow::Result<()> 
 mod test {
     use super::*;
     use crate::setup::bootstrap;
-    use std::time::Duration;
 
     fn bootstrapped(dir: &Path) -> PathBuf {
         let context = dir.join("cluster");
@@ -170,6 +178,22 @@ mod test {
             text.parse::<toml::Table>().expect("TOML")
         };
         assert_eq!(read(&dir.path().join("joined")), read(&cluster));
+    }
+
+    #[test]
+    fn an_operator_certificate_is_newer_than_a_revocation_just_before_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let args = OperatorArgs {
+            config: bootstrapped(dir.path()).join("controller-1/controller.toml"),
+            out: dir.path().join("new"),
+            if_due: false,
+        };
+        let cluster_id = Config::load(&args.config).expect("config").cluster_id;
+        let now_s = crate::time::wall().seconds();
+        let last_revoked = nube_state::cluster::operator::number(now_s, u32::MAX);
+        operator(&args).expect("certified");
+        let issued = identity::of_file(&args.out.join("operator.pem"), &cluster_id);
+        assert!(issued.expect("an identity").installation > last_revoked);
     }
 
     #[test]

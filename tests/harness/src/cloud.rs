@@ -194,7 +194,7 @@ impl Cloud {
         command.args(["certify-operator", "--config"]);
         command.arg(self.dir.join("controller-1/controller.toml"));
         command.arg("--out").arg(self.dir.join("pki"));
-        // A revocation also covers what is issued in the rest of its second.
+        // Each further revocation within a second also covers one more second.
         eventually("the certificate works", Duration::from_secs(30), || {
             run(&mut command)?.ok()?;
             self.ctl(&["whoami"]).map(drop)
