@@ -113,6 +113,7 @@ async fn commit(
 fn step_name(command: &Command) -> Option<String> {
     match command {
         Command::ResetSeat(_, _, server) => server.map(|id| id.to_string()),
+        Command::RebuildInstance(rebuild) => Some(format!("rebuild {}", rebuild.instance)),
         Command::ChangeLab(edit) if matches!(edit.change, LabEdit::Up(_)) => {
             Some("discard".to_owned())
         }
@@ -267,13 +268,14 @@ fn reset(
             None,
         )]);
     }
-    let mut commands = unprotect(context, state, [server])?;
+    let mut commands = set_protection(context, state, &[server], false)?;
     commands.push(Command::RebuildInstance(RebuildInstance {
         project: child.project,
         instance: server.id,
         image,
         user_data_sealed: Some(user_data),
     }));
+    commands.extend(set_protection(context, state, &[server], true)?);
     Ok(commands)
 }
 
@@ -291,30 +293,32 @@ fn reset_lab(
     } else {
         let copy = copy_in(state, child).into_iter();
         let servers = copy.flat_map(|copy| members(state, copy.id));
-        let servers = servers.map(|(_, server)| server);
-        commands.extend(unprotect(context, state, servers)?);
-        commands.extend(
-            lab::left_over(state, child)
-                .into_iter()
-                .map(|server| power(server, PowerAction::Delete)),
-        );
+        let mut servers = Vec::from_iter(servers.map(|(_, server)| server));
+        commands.extend(set_protection(context, state, &servers, false)?);
+        for left_over in lab::left_over(state, child) {
+            commands.push(power(left_over, PowerAction::Delete));
+            servers.retain(|server| server.id != left_over.id);
+        }
         commands.extend(lab::reset_discarding_disks(context, state, child)?);
+        commands.extend(set_protection(context, state, &servers, true)?);
     }
     commands.extend(lab::end_of_reset(state, child, None));
     Ok(commands)
 }
 
-/// Returns the commands that turn the delete protection of these servers off.
-fn unprotect<'a>(
+/// Returns the commands that turn delete protection off, or on again, for those of the servers that
+/// have it before the reset.
+fn set_protection(
     context: &Context,
     state: &State,
-    servers: impl IntoIterator<Item = &'a Instance>,
+    servers: &[&Instance],
+    is_on: bool,
 ) -> Result<Vec<Command>, Status> {
-    let protected = servers.into_iter().filter(|server| server.protected);
+    let protected = servers.iter().filter(|server| server.protected);
     let commands = protected.map(|server| {
         let request = v1::UpdateInstanceRequest {
             instance: server.id.to_string(),
-            delete_protection: Some(false),
+            delete_protection: Some(is_on),
             ..Default::default()
         };
         update::command(context, state, server.project, &request)

@@ -119,8 +119,10 @@ fn a_class_gets_the_template_of_its_next_exercise() -> Result<()> {
     assert!(ann.ok("image list")?.contains("exam"));
     assert_ne!(exam, teacher.child_field(ANN, "/instances/0/image_id")?);
     teacher.refused("image delete micro", FAILED, "is used by the class os")?;
+    ann.ok("update server --protect")?;
     // A simulated host makes no backups.
     teacher.ok("class reset os --discard --yes")?;
+    assert_eq!(ann.json("show server")?["delete_protection"], true);
     assert_eq!(exam, teacher.child_field(ANN, "/instances/0/image_id")?);
     teacher.await_output(SHOW, "running", 2)?;
     teacher.ok("image delete micro")?;

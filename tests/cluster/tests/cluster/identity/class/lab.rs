@@ -71,6 +71,7 @@ fn each_student_gets_a_copy_of_the_lab_and_its_new_server_at_a_reset() -> Result
     // The teacher's larger lab grants its quota to a student's own reset too.
     ann.ok("lab reset lab --yes --no-wait")?;
     teacher.await_output(SHOW, "3 running", 1)?;
+    ann.ok("update lab-router --protect")?;
     let before = router(ann)?;
     // A simulated host makes no backups.
     teacher.ok("class reset os --discard --yes")?;
@@ -81,6 +82,8 @@ fn each_student_gets_a_copy_of_the_lab_and_its_new_server_at_a_reset() -> Result
     let after = router(ann)?;
     assert_eq!(after["id"], before["id"]);
     assert_ne!(after["placement_epoch"], before["placement_epoch"]);
+    assert_eq!(after["delete_protection"], true);
+    ann.ok("update lab-router --unprotect")?;
     ann.ok("lab reset lab --yes --no-wait")?;
     cloud.verify_bill()
 }
