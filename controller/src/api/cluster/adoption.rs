@@ -83,12 +83,25 @@ fn held_volume(inventory: &Inventory, disk: Origin) -> Result<&HeldVolume, Statu
     volume.ok_or_else(|| absent(disk))
 }
 
+/// Refuses the fields that have no effect on a copy that becomes a volume.
+fn check_options(request: &v1::AdoptDiskRequest) -> Result<(), Status> {
+    let rule = "not together with `as_volume`";
+    if request.as_volume && !request.name.is_empty() {
+        return Err(status::invalid("name", rule));
+    }
+    if request.as_volume && request.file_system {
+        return Err(status::invalid("file_system", rule));
+    }
+    Ok(())
+}
+
 /// Records in the state an instance or a volume that a host has.
 pub async fn adopt(
     context: &Context,
     request: Request<v1::AdoptDiskRequest>,
 ) -> Result<(), Status> {
     let (permit, change) = mutate::take(request)?;
+    check_options(&change)?;
     let disk = parse_disk(&change.disk)?;
     if mutate::remembered(context, &change, &permit)
         .await?
@@ -301,6 +314,18 @@ mod test {
 
     use super::*;
     use crate::fixture::{ClusterFixture, NETWORK};
+
+    #[test]
+    fn a_copy_that_becomes_a_volume_takes_no_name() {
+        let mut request = v1::AdoptDiskRequest {
+            name: "kept".to_owned(),
+            ..Default::default()
+        };
+        check_options(&request).expect("an adoption takes a name");
+        request.as_volume = true;
+        let refusal = check_options(&request).expect_err("it would be ignored");
+        assert!(refusal.message().starts_with("name: "), "{refusal}");
+    }
 
     #[test]
     fn a_stray_copy_is_dispensable_only_if_the_one_in_use_is_known_to_have_its_data() {
