@@ -305,6 +305,9 @@ pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, pro
         Work::Backup(_) => job::abort(state, &operation, status, problem),
         Work::Restore(_) => {
             crate::identity::class::reset::note_aborted_restore(state, &operation, problem);
+            if status == Status::Failed {
+                restore::recovery::report_failure(state, &operation, problem);
+            }
             end(state, operation, status, problem);
         }
         Work::Task(_) | Work::Closure(_) => end(state, operation, status, problem),

@@ -23,7 +23,7 @@ use crate::storage::backup::{Backup, Origin};
 use crate::storage::loss::{self, OwnDisk};
 use crate::storage::volume::{self, Volume};
 use crate::storage::{displaced, stray};
-use crate::{Kind, Node, Outcome, Reason, Refusal, State, resource};
+use crate::{Kind, Node, Outcome, Project, Reason, Refusal, State, resource};
 
 /// The settings of an instance with the policy [`HostFailurePolicy::Restore`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -215,6 +215,26 @@ pub(crate) fn expire_lease(state: &mut State, command: &ExpireLease) -> Result<O
         operation::store(state, restore);
     }
     Ok(Outcome::Done)
+}
+
+/// Tells the project and the operator that an automatic restore has failed, because none follows it.
+pub(crate) fn report_failure(state: &mut State, operation: &Operation, problem: &str) {
+    let is_automatic = operation.as_restore().is_some_and(|job| job.is_automatic);
+    let instance = operation.instance().and_then(|id| state.instances.get(&id));
+    let stays_lost = instance.is_some_and(|instance| {
+        instance.desired != DesiredState::Deleted && is_lost(state, instance)
+    });
+    if !is_automatic || !stays_lost || version::current(state) < version::V4 {
+        return;
+    }
+    let name = &operation.name;
+    let cause = format!(
+        "its automatic restore has failed, and only `cloudctl restore {name}` tries again: {problem}"
+    );
+    let project = resource::name_of::<Project>(state, &operation.project);
+    let subject = format!("restore of {project}/{name}");
+    problem::record_incident_for(state, None, subject, cause.clone());
+    problem::record_loss(state, operation.project, "restore", name, cause);
 }
 
 /// Returns what a recovery does to each instance of a removed host, or of one that lacks disks.

@@ -101,6 +101,26 @@ fn a_host_that_returns_before_the_restore_begins_keeps_its_instance() {
 }
 
 #[test]
+fn the_project_and_the_operator_learn_of_a_failed_restore_unless_the_host_is_back() {
+    for is_back in [false, true] {
+        let mut cloud = fenced();
+        cloud.done(fixture::raise_version(4));
+        let restore = cloud.expire_lease(VM);
+        if is_back {
+            cloud.connect(HOME);
+        }
+        cloud.done(Command::FailOperation(restore, "no room".to_owned()));
+        let problems = cloud.state().problems.iter();
+        let failures = problems.filter(|problem| problem.finding.cause.contains("tries again"));
+        let audiences = Vec::from_iter(failures.map(|problem| problem.audience));
+        match is_back {
+            true => assert!(audiences.is_empty(), "{audiences:?}"),
+            false => assert_eq!(audiences, [None, Some(fixture::PROJECT)]),
+        }
+    }
+}
+
+#[test]
 fn an_instance_without_a_backup_waits_for_its_host() {
     let mut cloud = server(HostFailurePolicy::Restore);
     cloud.fence(HOME);
