@@ -223,8 +223,13 @@ async fn control(
             since_ms: since_ms.unwrap_or(0),
         };
         let changed = client.call(verb, request).await?;
+        // A backup can fail before the answer. A reset that only launches leaves an old problem.
+        let has_failed = !changed.reset_problem.is_empty() && !child.instances.is_empty();
         match action {
             ChildAction::ResetKeepingDisk | ChildAction::UndoReset if changed.resetting => {
+                resets.until_done(&changed, action).await
+            }
+            ChildAction::ResetKeepingDisk if has_failed => {
                 resets.until_done(&changed, action).await
             }
             _ => Ok(()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use nube_cluster_tests::api::Api;
-use nube_harness::{Cloud, Cloudctl};
+use nube_harness::{Cloud, Cloudctl, Finished};
 use nube_proto::v1;
 use nube_proto::v1::lab_service_client::LabServiceClient;
 use serde_json::Value;
@@ -180,7 +180,7 @@ fn the_server_from_before_the_lab_keeps_its_quota_and_its_protection() -> Result
 }
 
 /// Crashes the controller after the command's first step, and sends the same request again.
-fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<()> {
+fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<Finished> {
     let line = format!("{line} --request-id {}", uuid::Uuid::new_v4());
     let await_host =
         || User::operator(cloud).await_output("node list -o json", "NODE_STATE_READY", 1);
@@ -200,7 +200,7 @@ fn retry_after_a_crash(cloud: &Cloud, teacher: &User, line: &str) -> Result<()> 
     crashed?;
     cloud.start()?;
     await_host()?;
-    teacher.run(&line).map(drop)
+    teacher.run(&line)
 }
 
 #[test]
@@ -216,12 +216,14 @@ fn the_retry_of_an_interrupted_reset_resets_each_server_once() -> Result<()> {
     let ann = User::student(&cloud, "ann")?;
 
     // A simulated host makes no backups, so this reset only begins one for each server.
-    retry_after_a_crash(&cloud, &teacher, "class reset os --yes")?;
+    let retry = retry_after_a_crash(&cloud, &teacher, "class reset os --yes")?;
+    assert!(retry.out.contains("could not be saved"), "{retry:?}");
+    retry.refused(FAILED)?;
     assert_eq!(school::count_events(&cloud, "child.reset")?, 2);
     assert_eq!(school::count_events(&cloud, "lab.reset")?, 1);
 
     let epoch = number(&router(&ann)?["placement_epoch"])?;
-    retry_after_a_crash(&cloud, &teacher, "class reset os --discard --yes")?;
+    retry_after_a_crash(&cloud, &teacher, "class reset os --discard --yes")?.ok()?;
     assert_eq!(number(&router(&ann)?["placement_epoch"])?, epoch + 1);
     // The second reset adds two events: one replaces the disks, and one ends the reset.
     assert_eq!(school::count_events(&cloud, "lab.reset")?, 3);
