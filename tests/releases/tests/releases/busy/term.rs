@@ -35,7 +35,7 @@ type Check = fn(&Cluster, &Before) -> Result<()>;
 
 /// No check needs an earlier one to pass, so all of them run. Those that replace a guest's process
 /// come after those that need the process which the release has started.
-const CHECKS: [(&str, Check); 16] = [
+const CHECKS: [(&str, Check); 17] = [
     ("no restart", no_guest_has_restarted),
     ("sleepers", sleepers_keep_their_memory),
     ("files of backups", old_backups_give_single_files),
@@ -52,6 +52,7 @@ const CHECKS: [(&str, Check); 16] = [
     ("new secret", keys::the_secret_is_replaced),
     ("start with new keys", keys::all_processes_start_again),
     ("encrypted backup", keys::an_encrypted_backup_is_restored),
+    ("old snapshots", old_snapshots_are_restored),
 ];
 
 #[test]
@@ -82,9 +83,11 @@ fn make_busy(cluster: &Cluster) -> Result<Before> {
         cluster,
         "principal create editor --service
         principal role editor member --project default
-        access-key create --principal editor --role member --project default --save editor.token",
+        access-key create --principal editor --role member --project default --save editor.token
+        snapshot create old-vm-1 --from vm-1
+        snapshot create old-box-1 --from box-1",
     )?;
-    // The disks now differ from their backups.
+    // The disks now differ from their backups and snapshots.
     write(cluster, "new")?;
     class::begin_term(cluster).context("classes")?;
     let sleeper_boots = roll::add_sleepers(cluster).context("sleepers")?;
@@ -221,6 +224,16 @@ fn an_old_vm_returns_to_its_memory(cluster: &Cluster, before: &Before) -> Result
     await_page(&url_of("vm-2"), &[])?;
     let boot = cluster.ssh("vm-2", BOOT)?;
     ensure_same("its boot", &boot, &before.boots["vm-2"])
+}
+
+/// This check is the last, because others expect the new data. A snapshot leaves the volumes out.
+fn old_snapshots_are_restored(cluster: &Cluster, _: &Before) -> Result<()> {
+    for (name, volume) in [("vm-1", VOLUME), ("box-1", "/files/note")] {
+        cluster.ctl(&format!("snapshot restore old-{name} --wait"))?;
+        let data = read(cluster, name, volume)?;
+        ensure_same(&format!("the data of {name}"), &data, "old\nnew\n")?;
+    }
+    Ok(())
 }
 
 /// By now, the answers have fields and events that the release does not know.
