@@ -52,7 +52,7 @@ fn start_restore(
 /// Warns if the default backup of a volume's restore is not its newest.
 fn warn_of_skipped_backups(state: &State, volume: &Volume) {
     let disk = Origin::Volume(volume.id);
-    let newest = backup::of_origin(state, volume.project, disk).pop();
+    let newest = backup::in_restore_order(state, volume.project, disk).pop();
     let used = loss::last_backup(state, disk);
     if let Some((newest, used)) = newest
         .zip(used)

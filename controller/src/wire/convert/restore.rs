@@ -165,7 +165,7 @@ fn rolled_back(state: &State, after_loss: &State, host: &Node) -> Vec<String> {
 fn reverted_resets(after_loss: &State, host: &Node) -> Vec<String> {
     let is_reverted = |plan: &Plan<'_>| {
         plan.root_backup()
-            .is_some_and(|backup| reset::has_replaced(after_loss, backup))
+            .is_some_and(|backup| reset::is_reverted_by(after_loss, backup))
     };
     let plans = recovery::plans(after_loss, host.facts.id, false).filter(is_reverted);
     let describe = |plan: Plan<'_>| {

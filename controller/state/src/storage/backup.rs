@@ -28,8 +28,8 @@ use crate::reference::{OnDelete, Reference};
 use crate::resource::{self, owned_resource};
 use crate::state::{Derived, State};
 use crate::storage::image::{Blob, DiskUse, Image};
-use crate::storage::released;
 use crate::storage::volume::{self, Content};
+use crate::storage::{loss, released};
 
 /// An instance, which stands for its root disk, or a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -157,6 +157,19 @@ pub struct Backup {
     /// The project's class has made it and deletes it. It does not count against the quota.
     #[cbor(n(24), skip_if = "std::ops::Not::not")]
     pub is_of_class: bool,
+    #[n(25)]
+    pub brought_back: Option<BroughtBack>,
+}
+
+/// The last time that the undo of a class's reset has put a backup in place of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct BroughtBack {
+    /// Log index at which the restore began.
+    #[n(0)]
+    pub index: u64,
+    /// Another reset or undo has replaced the disk before it was used.
+    #[n(1)]
+    pub is_replaced_again: bool,
 }
 
 owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);
@@ -187,6 +200,18 @@ impl Backup {
     /// Returns whether a restore may choose it by itself.
     pub fn is_trusted(&self) -> bool {
         !self.is_damaged && !self.is_suspect
+    }
+
+    /// Returns the log index at which its disk last had this data.
+    pub(crate) fn current_at_index(&self) -> u64 {
+        self.brought_back
+            .map_or(self.created_index, |back| back.index)
+    }
+
+    /// Returns whether an undo has brought it back, and no reset has kept it again since.
+    pub(crate) fn is_back(&self) -> bool {
+        self.brought_back
+            .is_some_and(|back| !back.is_replaced_again)
     }
 
     /// Returns it as the initial contents of a volume, which are `None` for a blank one.
@@ -234,6 +259,14 @@ pub fn of_origin(state: &State, project: ProjectId, origin: Origin) -> Vec<&Back
         .filter(|backup| backup.origin == origin)
         .collect();
     backups.sort_by_key(|backup| backup.created_index);
+    backups
+}
+
+/// Returns the backups of one disk, the one that a restore prefers last. A backup that an undo has
+/// brought back is as new as that undo.
+pub fn in_restore_order(state: &State, project: ProjectId, origin: Origin) -> Vec<&Backup> {
+    let mut backups = of_origin(state, project, origin);
+    backups.sort_by_key(|backup| backup.current_at_index());
     backups
 }
 
@@ -303,17 +336,22 @@ pub(crate) fn delete_unused(state: &mut State, project: ProjectId, count_max: us
 }
 
 /// Removes the backups that the project's class no longer needs. Returns their disks, which the
-/// caller meters. One that a restore has put to use stays until a later call.
+/// caller meters. One that a restore has put to use stays until a later call, and so does one
+/// that an undo has brought back, while its disk has no newer backup.
 pub(crate) fn remove_unneeded_of_class(state: &mut State, project: ProjectId) -> BTreeSet<Origin> {
     let needed = state
         .coursework
         .get(&project)
         .map(collection::needed_backups)
         .unwrap_or_default();
+    let is_last = |backup: &Backup| {
+        loss::last_backup(state, backup.origin).is_some_and(|last| last.id == backup.id)
+    };
     let unneeded = of_project(state, project).filter(|backup| {
         backup.is_of_class
             && !needed.contains(&backup.id)
             && !backup.is_held
+            && !(backup.is_back() && is_last(backup))
             && crate::reference::check_unused(state, *backup).is_ok()
     });
     let unneeded = Vec::from_iter(unneeded.cloned());

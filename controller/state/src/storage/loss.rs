@@ -138,7 +138,7 @@ pub fn owner(state: &State, disk: Origin) -> Option<(ProjectId, Name)> {
 /// Returns the newest backup of a disk that a restore may choose.
 pub fn last_backup(state: &State, disk: Origin) -> Option<&Backup> {
     let (project, _) = owner(state, disk)?;
-    let backups = backup::of_origin(state, project, disk);
+    let backups = backup::in_restore_order(state, project, disk);
     backups.into_iter().rev().find(|backup| backup.is_trusted())
 }
 

@@ -15,7 +15,7 @@ use crate::command::{RebuildInstance, StartRestore};
 use crate::compute::instance::rebuild;
 use crate::compute::lab;
 use crate::identity::child;
-use crate::storage::backup::{self, protection};
+use crate::storage::backup::{self, BroughtBack, protection};
 use crate::storage::loss::{self, OwnDisk};
 use crate::storage::{restore, volume};
 use crate::{Backup, Instance, Kind, Operation, Outcome, Refusal, State, reference};
@@ -70,10 +70,30 @@ pub fn has_replaced(state: &State, backup: &Backup) -> bool {
     replaced_disks(state, backup.project).any(|(disk, _)| disk.backup == backup.id)
 }
 
+/// Returns whether a recovery from this backup takes back a reset or an undo.
+pub fn is_reverted_by(state: &State, backup: &Backup) -> bool {
+    has_replaced(state, backup) && !backup.is_back()
+}
+
+/// Makes the backup that an undo restores outrank those of the disk that it replaces.
+pub(crate) fn note_restore(state: &mut State, backup: &Backup) {
+    if !has_replaced(state, backup) {
+        return;
+    }
+    let index = state.index;
+    state.backups.update(&backup.id, |backup| {
+        backup.brought_back = Some(BroughtBack {
+            index,
+            is_replaced_again: false,
+        });
+        backup.revision = index;
+    });
+}
+
 /// Tells the teacher if a server that was lost has come back with a disk that a reset had replaced.
 pub(crate) fn note_recovery(state: &mut State, operation: &Operation, backup: BackupId) {
     let backup = state.backups.get(&backup);
-    if !backup.is_some_and(|backup| has_replaced(state, backup)) {
+    if !backup.is_some_and(|backup| is_reverted_by(state, backup)) {
         return;
     }
     let project = operation.project;
@@ -290,6 +310,13 @@ fn keep(state: &mut State, project: ProjectId, backup: BackupId, cables: Option<
         backup,
         replaced_at: state.time,
     };
+    let index = state.index;
+    state.backups.update(&backup, |backup| {
+        if let Some(back) = &mut backup.brought_back {
+            back.is_replaced_again = true;
+            backup.revision = index;
+        }
+    });
     super::update_coursework(state, project, |coursework| {
         coursework.replaced_disks.push(disk);
         coursework

@@ -326,8 +326,8 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
     }
     if let Some(purpose) = &job.purpose {
         class::after_backup(state, operation.project, purpose, Ok(BackupId(id.0)));
-        changed.extend(backup::remove_unneeded_of_class(state, operation.project));
     }
+    changed.extend(backup::remove_unneeded_of_class(state, operation.project));
     for origin in changed {
         backup::meter(state, operation.project, origin);
     }
@@ -374,6 +374,7 @@ fn build_backup(state: &State, id: OperationId) -> Result<(Operation, Backup), R
         is_held: false,
         is_suspect: false,
         is_of_class: job.purpose.is_some(),
+        brought_back: None,
         full_read_at,
         id: BackupId(id.0),
         project,

@@ -161,6 +161,9 @@ pub(crate) fn begin(state: &mut State, command: &BeginRestore) -> Result<Outcome
         if let Some(backup) = plan.root_backup() {
             let is_after_loss = plan.is_recovery || plan.fills_missing;
             handout::note_restore(state, plan.instance, backup, is_after_loss);
+            if !is_after_loss {
+                reset::note_restore(state, backup);
+            }
             if collection::is_being_collected(state, plan.instance) {
                 collection::mark_collected(state, plan.instance, backup.id);
             }

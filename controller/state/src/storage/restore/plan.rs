@@ -164,7 +164,7 @@ fn root_origin(instance: &Instance, volumes: &[&Volume]) -> Origin {
 /// are intact too comes first.
 pub fn newest_backup<'a>(state: &'a State, instance: &Instance) -> Option<&'a Backup> {
     let origin = root_origin(instance, &volumes(state, instance));
-    let backups = backup::of_origin(state, instance.project, origin);
+    let backups = backup::in_restore_order(state, instance.project, origin);
     let newest_first = || backups.iter().rev().copied();
     let whole = newest_first().find(|backup| is_whole(state, backup));
     whole.or_else(|| newest_first().find(|backup| backup.is_trusted()))
@@ -179,9 +179,9 @@ pub fn newest_of_volume<'a>(
 ) -> Option<&'a Backup> {
     let is_of_later_set = |backup: &Backup| {
         backup.part_of.is_some()
-            && root.is_some_and(|root| root.created_index < backup.created_index)
+            && root.is_some_and(|root| root.current_at_index() < backup.created_index)
     };
-    let backups = backup::of_origin(state, volume.project, Origin::Volume(volume.id));
+    let backups = backup::in_restore_order(state, volume.project, Origin::Volume(volume.id));
     let mut newest_first = backups.into_iter().rev();
     newest_first.find(|backup| backup.is_trusted() && !is_of_later_set(backup))
 }

@@ -104,7 +104,7 @@ fn no_replaced_disk_is_dropped_within_its_week() {
     cloud.lead(DAY_MS - 1);
     assert_eq!(cloud.state().backups.len(), 5);
     cloud.lead(1);
-    assert!(cloud.state().backups.is_empty());
+    assert_eq!(cloud.backups_of(Origin::Instance(VM)), [backups[0]]);
 }
 
 /// Returns a stopped server that has not run since an undo, and the backup that its disk equals.
@@ -137,14 +137,34 @@ fn a_reset_of_an_unused_restored_disk_keeps_it_for_another_week() {
 }
 
 #[test]
-fn a_disk_that_a_restore_needs_expires_once_its_server_has_run() {
+fn a_disk_that_an_undo_has_brought_back_stays_until_a_newer_backup() {
     let (mut cloud, term_work) = undone();
     pass_days(&mut cloud, 8);
     assert!(cloud.state().backups.get(&term_work).is_some());
     cloud.done(fixture::action(VM, PowerAction::Start, false));
     cloud.settle();
     cloud.lead(1);
-    assert!(cloud.state().backups.is_empty());
+    let disk = Origin::Instance(VM);
+    assert_eq!(previous_disk(&cloud), None);
+    assert_eq!(cloud.backups_of(disk), [term_work]);
+    let newer = cloud.back_up(disk);
+    assert_eq!(cloud.backups_of(disk), [newer]);
+}
+
+#[test]
+fn a_recovery_after_an_undo_uses_the_backup_that_the_undo_restored() {
+    let mut cloud = term();
+    let term_work = reset(&mut cloud);
+    cloud.done(to_backup(term_work));
+    cloud.finish_backup();
+    cloud.finish_restore(VM, HOME);
+    cloud.silence(HOME);
+    cloud.recover(HOME, false);
+    cloud.finish_restore(VM, SPARE);
+    let restored = cloud.instance(VM).restored.expect("a restore");
+    assert_eq!(restored.backup, term_work);
+    let problems = cloud.teacher_problems();
+    assert!(!problems.contains("from before its reset"), "{problems}");
 }
 
 #[test]
