@@ -159,6 +159,9 @@ fn progress(state: &State, handout: &Handout, name: &str, server: &Instance) -> 
         server.state == InstanceState::Running && !server.is_asleep() && !server.is_held_asleep();
     match handout::delivery(state, server, handout) {
         Some(last) if last.has_arrived() && last.problem.is_empty() => Progress::Delivered,
+        Some(last) if last.has_arrived() && handout::is_overwritten(state, server, handout) => {
+            Progress::Delivered
+        }
         Some(last) if last.has_arrived() => Progress::Skipped(of_server(name, &last.problem)),
         Some(last) if runs && last.failures > 0 => Progress::Held(of_server(name, &last.problem)),
         _ if runs => Progress::Copying,

@@ -158,6 +158,16 @@ pub fn delivery<'a>(
     delivery.filter(|delivery| delivery.server == server.id)
 }
 
+/// Returns whether a later handout has overwritten what the server had at this one's path.
+pub fn is_overwritten(state: &State, server: &Instance, handout: &Handout) -> bool {
+    let is_copied = |last: &Delivery| last.has_arrived() && last.problem.is_empty();
+    of_student(state, server.project)
+        .skip_while(|other| other.id != handout.id)
+        .skip(1)
+        .filter(|later| later.replaces && later.path() == handout.path())
+        .any(|later| delivery(state, server, later).is_some_and(is_copied))
+}
+
 /// Returns whether a copy to this server may be a repeat.
 fn may_have_arrived(state: &State, server: &Instance, handout: &Handout) -> bool {
     delivery(state, server, handout).is_some_and(|last| last.is_unconfirmed || last.has_arrived())

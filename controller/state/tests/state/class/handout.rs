@@ -161,6 +161,13 @@ fn a_copy_that_has_begun_once_overwrites_nothing_afterwards() {
     assert_eq!(cloud.due_handout(), None);
     let problems = cloud.teacher_problems();
     assert!(problems.contains("sheet exists already"), "{problems}");
+
+    let is_overwritten =
+        |cloud: &Cloud| handout::is_overwritten(cloud.state(), cloud.instance(VM), &sheet(1));
+    cloud.hand_out(2);
+    assert!(!is_overwritten(&cloud));
+    cloud.deliver(None);
+    assert!(is_overwritten(&cloud));
 }
 
 #[test]
