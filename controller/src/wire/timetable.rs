@@ -94,7 +94,7 @@ fn lessons(text: &str) -> Result<Vec<Lesson>, String> {
             times.ok_or_else(|| unclear("is not two times of a 24-hour clock"))?;
         if days.is_empty() || end_s <= start_s {
             return Err(unclear(
-                "needs a day before it, and must end later on that day",
+                "needs a day before it, and must end later on that day, at 24:00 for midnight",
             ));
         }
         days_have_times = true;
@@ -274,6 +274,7 @@ mod test {
             ("Mon 8-10, Tue", "each day needs its times"),
             ("10-12", "needs a day"),
             ("Mon 10-2", "must end later"),
+            ("Sat 12:00-00:00", "24:00 for midnight"),
             ("Mon 2pm-4pm", "24-hour clock"),
             ("Mon 8:5-25:00", "24-hour clock"),
             ("Montag 8-10", "no day of the week"),
