@@ -230,7 +230,7 @@ pub async fn recover(app: &App, client: &Client, args: Recover) -> Result<()> {
         true => Err(
             Error::failed("instances without a backup stay failed").hint(format!(
                 "`cloudctl node recover {name} --from-image` makes their disks from their images; one that has a \
-                 snapshot with memory comes back with `cloudctl snapshot restore`"
+                 snapshot with memory or of its lab comes back with `cloudctl snapshot restore`"
             )),
         ),
         false => Ok(()),

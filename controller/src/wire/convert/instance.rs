@@ -97,23 +97,6 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     message
 }
 
-/// Returns the instance's newest snapshot with memory, which can be restored without its host.
-fn memory_snapshot<'a>(
-    state: &'a State,
-    instance: &state::Instance,
-) -> Option<&'a state::Snapshot> {
-    let has_memory = |saved: &&state::Snapshot| {
-        state
-            .images
-            .get(&saved.image())
-            .is_some_and(|image| image.spec.memory.is_some())
-    };
-    snapshot::of_project(state, instance.project)
-        .filter(|saved| saved.instance == instance.id)
-        .filter(has_memory)
-        .max_by_key(|saved| saved.created_at)
-}
-
 /// Adds what the stored reason cannot say, because it changes later: the newest backup of a lost
 /// instance or a missing disk, or that the limit which stopped an instance has ended.
 fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
@@ -128,14 +111,11 @@ fn reason_with_advice(state: &State, instance: &state::Instance) -> String {
                     "`cloudctl restore {name}` brings it back from backup {}",
                     backup.name
                 ),
-                None => match memory_snapshot(state, instance) {
-                    Some(saved) => {
-                        format!("`cloudctl snapshot restore {}` brings it back", saved.name)
-                    }
-                    None => format!(
+                None => snapshot::advice_after_loss(state, instance).unwrap_or_else(|| {
+                    format!(
                         "it has no backup, and `cloudctl restore {name} --from-image` makes a new disk"
-                    ),
-                },
+                    )
+                }),
             };
             format!("its host {host} was removed for ever, and its disk with it; {advice}")
         }

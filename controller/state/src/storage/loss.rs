@@ -20,8 +20,8 @@ use crate::compute::instance::{
     self, DesiredState, Instance, InstanceStage, InstanceState, observe, rebuild,
 };
 use crate::storage::backup::{self, Backup, Origin};
-use crate::storage::stray;
 use crate::storage::volume::{self, Volume};
+use crate::storage::{snapshot, stray};
 use crate::{Node, Outcome, Reason, Refusal, State, resource};
 
 /// What is known of the own disk of an instance's placement, once it has existed.
@@ -198,10 +198,12 @@ pub fn explanation(state: &State, instance: &Instance) -> Option<String> {
              volume detach {}`",
             data.name
         ),
-        (None, None) => format!(
-            "it has no backup, so ask the operator for it, or begin again from the image with \
-             `cloudctl restore {name} --from-image`"
-        ),
+        (None, None) => snapshot::advice_after_loss(state, instance).unwrap_or_else(|| {
+            format!(
+                "it has no backup, so ask the operator for it, or begin again from the image with \
+                 `cloudctl restore {name} --from-image`"
+            )
+        }),
     };
     let advice = stray::advice(state, origin).unwrap_or(without_stray);
     let disk = volume.map_or("disk".to_owned(), |volume| {

@@ -88,6 +88,23 @@ pub fn of_image(state: &State, image: ImageId) -> Option<&Snapshot> {
     state.snapshots.get(&SnapshotId(image.0))
 }
 
+/// Returns how a snapshot brings a lost instance back. Only one of a lab, or one with memory, can be
+/// restored without its host.
+pub fn advice_after_loss(state: &State, instance: &Instance) -> Option<String> {
+    let has_memory = |saved: &Snapshot| {
+        let image = state.images.get(&saved.image());
+        image.is_some_and(|image| image.spec.memory.is_some())
+    };
+    let newest = of_project(state, instance.project)
+        .filter(|saved| saved.instance == instance.id)
+        .filter(|saved| saved.lab.is_some() || has_memory(saved))
+        .max_by_key(|saved| saved.created_at)?;
+    Some(format!(
+        "`cloudctl snapshot restore {}` brings it back",
+        newest.name
+    ))
+}
+
 pub(crate) fn create(state: &mut State, command: &CreateSnapshot) -> Result<Outcome, Refusal> {
     let project = command.image.project;
     resource::check_name(of_project(state, project), &command.name)?;

@@ -7,8 +7,8 @@ use crate::cluster::version;
 use crate::compute::instance::Instance;
 use crate::storage::backup::{self, Backup, Origin};
 use crate::storage::loss::{self, OwnDisk};
-use crate::storage::stray;
 use crate::storage::volume::{self, Phase, Volume};
+use crate::storage::{snapshot, stray};
 use crate::{Kind, Refusal, State, resource};
 
 /// What a restore does to one disk.
@@ -92,10 +92,12 @@ impl<'a> Plan<'a> {
         self.check_strays(state)?;
         let name = &self.instance.name;
         let why = if self.root.fill == Fill::Lost {
-            format!(
-                "has no intact backup of its root disk; `cloudctl restore {name} --from-image` \
-                 makes that disk again from its image"
-            )
+            let advice = snapshot::advice_after_loss(state, self.instance).unwrap_or_else(|| {
+                format!(
+                    "`cloudctl restore {name} --from-image` makes that disk again from its image"
+                )
+            });
+            format!("has no intact backup of its root disk; {advice}")
         } else if self.is_recovery || self.fills_missing || self.backups().next().is_some() {
             return Ok(());
         } else if self.root.volume.is_some_and(|root| is_spared(state, root)) {

@@ -142,6 +142,20 @@ fn a_lost_vm_resumes_only_on_a_host_that_can() {
     cloud.silence(HOME);
     cloud.pass(2 * MINUTE_MS);
     cloud.recover(HOME, false);
+    let plan = nube_state::storage::restore::plan::for_instance(
+        cloud.state(),
+        cloud.instance(VM),
+        None,
+        false,
+    );
+    let refusal = plan
+        .expect("a plan")
+        .check(cloud.state())
+        .expect_err("it has no backup");
+    assert!(
+        refusal.to_string().contains("`cloudctl snapshot restore"),
+        "{refusal}"
+    );
     cloud.refuses(restore_to(Some(THIRD)), "older than 0.5.0");
     cloud.done(restore_to(Some(SPARE)));
     assert_eq!(cloud.instance(VM).node, SPARE);
