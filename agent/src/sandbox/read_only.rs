@@ -1,7 +1,9 @@
 //! Notices a container whose disk has become read-only. ext4 does that after a write error, such as on
 //! a host whose disk is full, and only a new mount undoes it.
 
-use std::time::Duration;
+use std::fs::File;
+use std::io;
+use std::time::{Duration, SystemTime};
 
 /// The shim mounts the container's own disk here, in its own mount namespace.
 pub const DISK: &str = "/tmp/disk";
@@ -20,6 +22,16 @@ pub async fn watch(pid: u32) -> &'static str {
             return "its disk became read-only after a write error, as on a host without free space";
         }
     }
+}
+
+/// Writes back the file system of this directory. If its journal has failed, ext4 turns read-only only
+/// at the next change, which a frozen container never makes. So a failure makes one for [`watch`].
+pub fn flush(directory: &File) -> io::Result<()> {
+    let flushed = rustix::fs::syncfs(directory);
+    if flushed.is_err() {
+        let _ = directory.set_modified(SystemTime::now());
+    }
+    Ok(flushed?)
 }
 
 /// Returns whether a line of `mountinfo` shows a container's disk whose mount is writable while its
@@ -43,6 +55,40 @@ fn is_broken(line: &str) -> bool {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    /// Leaves a disk at `disk` with a failed journal, on a host that has space again.
+    const BREAK_JOURNAL: &str = "mkdir host disk; mount -t tmpfs -o size=32m tmpfs host
+        truncate -s 256M host/file; /sbin/mkfs.ext4 -q -E assume_storage_prezeroed=1 host/file
+        mount -o loop host/file disk; cat /dev/zero > host/filler || true
+        mkdir disk/folder; sync -f disk || true; rm host/filler; echo; read -r _";
+
+    #[test]
+    #[ignore = "tests/run"]
+    fn a_failed_flush_makes_an_idle_disk_read_only() {
+        use std::io::Read;
+        use std::process::{Command, Stdio};
+
+        let scratch = tempfile::tempdir().expect("directory");
+        let mut shell = Command::new("unshare")
+            .args(["--mount", "sh", "-ec", BREAK_JOURNAL])
+            .current_dir(scratch.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("started");
+        let mut output = shell.stdout.take().expect("piped");
+        output.read_exact(&mut [0]).expect("the disk is ready");
+        let process = format!("/proc/{}", shell.id());
+        let disk = File::open(format!("{process}/cwd/disk")).expect("opened");
+        let flushed = flush(&disk);
+        let mounts = std::fs::read_to_string(format!("{process}/mountinfo")).expect("read");
+        shell.wait().expect("ended");
+
+        flushed.expect_err("the journal has failed");
+        let point = scratch.path().join("disk");
+        let mounts = mounts.replace(point.to_str().expect("UTF-8"), DISK);
+        assert!(mounts.lines().any(is_broken), "{mounts}");
+    }
 
     #[test]
     fn only_a_containers_disk_that_was_writable_counts() {

@@ -18,6 +18,7 @@ use super::root::DISK;
 use super::volume;
 use crate::host::process::Run;
 use crate::host::{process, unless_absent};
+use crate::sandbox::read_only;
 
 /// The hidden subcommand of the helper. It waits for EOF on standard input, then thaws the file
 /// system of the directory that is its standard output.
@@ -40,7 +41,7 @@ impl Frozen {
     /// Freezes the file system of this directory. Blocks until it is written back.
     pub fn freeze(disk: File) -> io::Result<Self> {
         // Write most of the data back before the freeze, to keep it short.
-        rustix::fs::syncfs(&disk)?;
+        read_only::flush(&disk)?;
         let helper = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)
             .env_clear()

@@ -188,7 +188,11 @@ impl Condition {
             Self::HeldAtLimit => None,
             Self::OutsideHours => crate::compute::timetable::check_open(state, instance).err(),
             Self::Collecting => {
-                let why = "is paused while its class collects the work; try again in a few minutes";
+                let why = "is paused while its class collects the work; try again in a few minutes. \
+                    A backup that keeps failing is given up after 10 minutes, or after a day if the host \
+                    is down. The teacher sees the cause in `cloudctl class status`, and can try \
+                    `cloudctl class stop`, or cancel with `cloudctl class delete-collection`, which \
+                    deletes what was collected";
                 class::collection::is_being_collected(state, instance).then(|| conflict(why))
             }
             Self::Asleep => instance.is_billed_asleep().then(|| Refusal::WrongState {

@@ -151,6 +151,9 @@ fn a_server_whose_backups_fail_is_released_after_ten_minutes() {
     cloud.fail_backup();
     cloud.lead(11 * MINUTE_MS);
     assert!(is_waiting(&cloud) && cloud.instance(VM).is_held_asleep());
+    for advice in ["after 10 minutes", "class stop", "class delete-collection"] {
+        cloud.refuses(fixture::exec(VM), advice);
+    }
 
     cloud.fail_backup();
     cloud.lead(0);
