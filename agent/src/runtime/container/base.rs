@@ -24,6 +24,7 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 
 use super::{attributes, disk, root};
+use crate::sandbox::read_only;
 
 /// The hidden subcommand that unpacks. Its standard input is the archive, and its standard
 /// output is the file with the file system.
@@ -195,6 +196,8 @@ fn unpack_here() -> io::Result<()> {
     std::fs::remove_dir("/lost+found")?;
     unpack(File::from(archive), Path::new("/"))?;
     check_start()?;
+    // Unmounting reports no write errors.
+    read_only::flush(&File::open("/")?)?;
     // Unmounting writes everything to the file, but needs the host's root.
     rustix::process::fchdir(&host_root)?;
     rustix::process::chroot(".")?;
@@ -211,14 +214,16 @@ pub(super) fn check_start() -> io::Result<()> {
     Err(io::Error::other(text))
 }
 
-/// Unpacks into a directory, without devices: each container gets the usual ones.
-pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
+/// Unpacks into a directory, without devices: each container gets the usual ones. Returns the paths
+/// that it has written.
+pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<Vec<PathBuf>> {
     let (stream, records) = Stream::new(BufReader::with_capacity(256 << 10, archive));
     let mut archive = Archive::new(stream);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(true);
     archive.set_preserve_mtime(true);
     archive.set_overwrite(true);
+    let mut written = Vec::new();
     for entry in records.bound(archive.entries_with_seek()?) {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
@@ -247,8 +252,9 @@ pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
             make_pipe(&path)?;
         }
         attributes::set(&path, &attributes)?;
+        written.push(path);
     }
-    Ok(())
+    Ok(written)
 }
 
 /// Replaces a file with a FIFO. The `tar` crate unpacks FIFOs as regular files, with the correct
@@ -321,7 +327,8 @@ mod test {
         }
         let to = tempfile::tempdir().expect("directory");
         let devices = archive(&[(Char, "null", ""), (Regular, "file", "text")]);
-        unpack(&devices[..], to.path()).expect("unpacked");
+        let written = unpack(&devices[..], to.path()).expect("unpacked");
+        assert_eq!(written, [to.path().join("file")]);
         assert!(!to.path().join("null").exists() && to.path().join("file").exists());
     }
 

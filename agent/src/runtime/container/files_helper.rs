@@ -14,11 +14,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use nube_proto::files::split;
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
 
 use super::{base, pack};
+use crate::host::unless_absent;
+use crate::sandbox::read_only;
 
 /// The hidden subcommand; the number of the descriptor with the [`Order`] follows.
 pub const SUBCOMMAND: &str = "files";
@@ -73,7 +76,7 @@ fn enter(order: &Order) -> io::Result<()> {
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
     rustix::thread::set_thread_gid(Gid::ROOT)?;
     rustix::thread::set_thread_uid(Uid::ROOT)?;
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    rustix::process::umask(Mode::from_raw_mode(0o022));
     Ok(())
 }
 
@@ -86,6 +89,7 @@ fn pack_path(path: &str, archive: File) -> io::Result<()> {
 
 /// Prints the file type of the path (`d` for a directory, `f` for any other file, `-` for none).
 /// Then unpacks the incoming archive into the path if it is a directory, or else into its parent.
+/// It succeeds only once the files are on the disk.
 fn unpack_into(path: &str, archive: File) -> io::Result<()> {
     let metadata = std::fs::metadata(path);
     let (to, file_type) = match &metadata {
@@ -97,9 +101,32 @@ fn unpack_into(path: &str, archive: File) -> io::Result<()> {
         let error = io::Error::from(io::ErrorKind::NotFound);
         return Err(with_path(to, &error));
     }
+    let directory = File::open(to).map_err(|error| with_path(to, &error))?;
+    // A broken disk still shows the files of a failed copy, and a handout's retry would skip them.
+    read_only::flush(&directory).map_err(not_stored)?;
     io::stdout().write_all(file_type)?;
     io::stdout().flush()?;
-    base::unpack(archive, Path::new(to))
+    let written = base::unpack(archive, Path::new(to))?;
+    read_only::flush(&directory).map_err(not_stored)?;
+    // A flush misses other mounts, and the errors of a file's data below an overlay.
+    for path in written {
+        unless_absent(sync_file(&path)).map_err(not_stored)?;
+    }
+    Ok(())
+}
+
+fn sync_file(path: &Path) -> io::Result<()> {
+    let metadata = std::fs::symlink_metadata(path)?;
+    if !metadata.is_file() && !metadata.is_dir() {
+        return Ok(());
+    }
+    // The container may have replaced it with a pipe meanwhile.
+    let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty())?;
+    File::from(file).sync_all()
+}
+
+fn not_stored(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot write to the disk: {error}"))
 }
 
 fn with_path(path: &str, error: &io::Error) -> io::Error {

@@ -24,8 +24,10 @@ const PREPARE: &str = "if [ -d \"$0\" ]; then echo d; \
     elif ! [ -d \"$1\" ]; then echo \"there is no directory $1\" >&2; exit 1; \
     elif [ -e \"$0\" ]; then echo f; else echo -; fi; \
     exec mktemp -d /var/tmp/nube-XXXXXXXX";
-/// Unpacks the archive of the directory `$0` into `$1`.
-const UNPACK: &str = "exec tar -xf \"$0/archive\" -C \"$1\"";
+/// Unpacks the archive of the directory `$0` into `$1`, and waits until the files are on the disk.
+/// Only `sync -f` reports write errors, but not every guest has it, and it covers one file system.
+const UNPACK: &str = "tar -xf \"$0/archive\" -C \"$1\" && rm \"$0/archive\" && sync && \
+    if sync -f /dev/null 2>/dev/null; then sync -f \"$1\"; fi";
 /// Packs `$1`, which is in the directory `$0`, and prints the archive's directory. GNU tar exits
 /// with 1 if a file changed meanwhile, as logs do.
 const PACK: &str = "[ -e \"$0/$1\" ] || [ -L \"$0/$1\" ] || \
@@ -200,5 +202,26 @@ impl Drop for Scratch {
             // If the guest does not respond, the directory is left behind.
             let _ = agent.ask("guest-exec", remove).await;
         });
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::UNPACK;
+
+    #[test]
+    fn an_upload_fails_if_the_guest_cannot_write_it_back() {
+        for (sync, succeeds) in [
+            ("true", true),
+            // This guest has no `sync -f`.
+            ("[ $# = 0 ]", true),
+            ("[ \"$2\" != target ]", false),
+        ] {
+            let script = format!("tar() {{ :; }}; rm() {{ :; }}; sync() {{ {sync}; }}; {UNPACK}");
+            let status = std::process::Command::new("sh")
+                .args(["-c", &script, "scratch", "target"])
+                .status();
+            assert_eq!(status.expect("ran").success(), succeeds, "{sync}");
+        }
     }
 }
