@@ -190,6 +190,11 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(Err(Failed::from(error)))
     }
 
+    /// Returns the specification that the instance was last prepared with, if it has a record.
+    fn recorded_spec(&self, _instance: InstanceId) -> Option<GuestSpec> {
+        None
+    }
+
     /// Makes a point-in-time copy of this placement's disk. A running guest keeps running. Dropping
     /// the future cancels the copy and leaves nothing behind.
     fn copy_disk(

@@ -32,6 +32,7 @@ use nube_proto::agent::v1::{
 use nube_types::limits::{
     CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
 };
+use nube_types::lineage::OTHER_IMAGE;
 use nube_types::{InstanceId, PlacementEpoch, ProjectId, Queue, Share, Shares};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -193,6 +194,10 @@ impl<D: Driver> Streams<D> {
                 let disk = (id, request, project);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
+            Target::OtherImage => {
+                let refusal = std::future::ready(Err(OTHER_IMAGE.to_owned()));
+                disk::answer(refusal, up, down).await
+            }
             Target::Convert(request) => {
                 self.imports
                     .serve(&*self.driver, (project, request), up, down)
@@ -239,6 +244,9 @@ impl<D: Driver> Streams<D> {
 
     async fn target(&self, open: &OpenStream) -> Result<Target, String> {
         let id: InstanceId = open.instance_id.parse().map_err(|e| format!("{e}"))?;
+        if disk::is_of_other_image(open, || self.driver.recorded_spec(id)) {
+            return Ok(Target::OtherImage);
+        }
         match &open.kind {
             Some(open_stream::Kind::Tunnel(target)) => self.connect(id, target).await,
             Some(open_stream::Kind::SerialLog(target)) => {
@@ -265,7 +273,7 @@ impl<D: Driver> Streams<D> {
                 Some(place) => Ok(Target::Exec(id, place)),
                 None => Err("too many commands run in this container; end some".to_owned()),
             },
-            Some(open_stream::Kind::Disk(disk)) => Ok(Target::Disk(id, *disk)),
+            Some(open_stream::Kind::Disk(disk)) => Ok(Target::Disk(id, disk.clone())),
             Some(open_stream::Kind::Backup(request)) => Target::backup(id, request),
             Some(open_stream::Kind::Memory(request)) => Ok(Target::Memory(id, request.clone())),
             Some(open_stream::Kind::Files(files)) => Target::files(files.clone()),
@@ -384,6 +392,8 @@ enum Target {
     Disk(InstanceId, DiskTarget),
     Backup(Vec<(DiskId, BackupTarget)>),
     Memory(InstanceId, MemoryTarget),
+    /// The copy fails. A stream that cannot be opened would make clients try again.
+    OtherImage,
     Files(Box<ImageSpec>, Option<Box<SavedMemory>>),
     Convert(ConvertTarget),
     Reader,

@@ -295,9 +295,8 @@ impl Driver for LocalDriver {
     async fn exec(&self, instance: InstanceId, command: &ExecCommand) -> Result<Running, Failed> {
         let record = self.record(instance)?;
         let locked = locked(self.slot(instance).await);
-        self.runtime(&record.spec)
-            .exec(&record, locked, command)
-            .await
+        let runtime = self.runtime(&record.spec);
+        runtime.exec(&record, locked, command).await
     }
 
     async fn copy_files(&self, instance: InstanceId, files: &CopyFiles) -> Result<Running, Failed> {
@@ -306,6 +305,10 @@ impl Driver for LocalDriver {
         self.runtime(&record.spec)
             .copy_files(&record, locked, files)
             .await
+    }
+
+    fn recorded_spec(&self, instance: InstanceId) -> Option<GuestSpec> {
+        self.record(instance).ok().map(|record| record.spec)
     }
 
     async fn copy_disk(
@@ -473,10 +476,8 @@ impl Driver for LocalDriver {
     }
 
     fn count_traffic(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {
-        self.host
-            .networks
-            .meter()
-            .add(instance, bytes_out, bytes_in);
+        let meter = self.host.networks.meter();
+        meter.add(instance, bytes_out, bytes_in);
     }
 
     fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nube_proto::agent::v1::{DiskCopied, DiskTarget, StreamDone, StreamDown, StreamUp, stream_up};
+use nube_proto::agent::v1::open_stream::Kind;
+use nube_proto::agent::v1::{
+    DiskCopied, DiskTarget, OpenStream, StreamDone, StreamDown, StreamUp, stream_up,
+};
 use nube_types::{InstanceId, PlacementEpoch, ProjectId, Queue};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -19,7 +22,7 @@ use super::serial::{finish_stream, until_closed};
 use super::{CHUNK_BYTES, send};
 use crate::driver::Driver;
 use crate::error::DriverError;
-use crate::guest::{ImageSpec, SavedMemory};
+use crate::guest::{GuestSpec, ImageSpec, SavedMemory};
 use crate::image::CopyStore;
 use crate::reconciler::report::shorten;
 use crate::runtime::DiskCopy;
@@ -128,6 +131,26 @@ impl Copies {
         let finished = tokio::task::spawn_blocking(finish).await;
         finished.map_err(|e| e.to_string())?
     }
+}
+
+/// Returns whether a copy would be recorded with another image than the one that its disk is based
+/// on, as after a restore of the cluster. The copy itself refuses a missing or another placement.
+pub(super) fn is_of_other_image(
+    open: &OpenStream,
+    recorded_spec: impl FnOnce() -> Option<GuestSpec>,
+) -> bool {
+    let (epoch, expected) = match &open.kind {
+        Some(Kind::Disk(target)) => (target.placement_epoch, &target.image_digests),
+        Some(Kind::Backup(target)) => (target.placement_epoch, &target.image_digests),
+        Some(Kind::Memory(target)) => (target.placement_epoch, &target.image_digests),
+        _ => return false,
+    };
+    let Some(spec) = recorded_spec().filter(|spec| spec.epoch == PlacementEpoch(epoch)) else {
+        return false;
+    };
+    let layer = spec.image.layer.iter().map(|(sha256, _)| sha256);
+    let digests = std::iter::once(&spec.image.disk_sha256).chain(layer);
+    !expected.is_empty() && digests.ne(expected)
 }
 
 /// Runs `work` and reports its success or error.

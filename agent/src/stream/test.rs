@@ -322,7 +322,7 @@ async fn disk_of(id: u64) -> Vec<stream_up::Message> {
     let (reader, down) = mpsc::channel(1);
     let whole = nube_proto::agent::v1::DiskTarget {
         placement_epoch: 1,
-        layer: false,
+        ..Default::default()
     };
     let sending = streams.disks.send(
         &*streams.driver,

@@ -223,6 +223,13 @@ pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
     (message, base_format)
 }
 
+/// Returns the digests of the files on which the state takes the instance's disk to be based.
+pub fn image_digests(state: &State, instance: &Instance) -> Vec<String> {
+    let image = state.images.get(&instance.image).into_iter();
+    let files = image.flat_map(|image| std::iter::once(&image.spec.disk).chain(&image.spec.layer));
+    files.map(|file| hex::encode(file.sha256)).collect()
+}
+
 pub fn saved_memory(secret: &Secret, memory: &Memory) -> SavedMemory {
     SavedMemory {
         file: Some(convert::blob(&memory.file)),

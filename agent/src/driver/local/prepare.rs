@@ -2,6 +2,7 @@
 //! Every step is idempotent, and the record is written before anything that it describes.
 
 use nube_types::InstanceId;
+use nube_types::lineage::OTHER_IMAGE;
 
 use super::{LocalDriver, Slot};
 use crate::error::DriverError;
@@ -97,10 +98,9 @@ impl LocalDriver {
         after: &Record,
     ) -> Result<(), DriverError> {
         let same_placement = before.spec.epoch == after.spec.epoch;
-        if same_placement && before.spec.image.disk_sha256 != after.spec.image.disk_sha256 {
-            let cause = "the guest's disk was made on another image; the operator can keep it as \
-                         `cloudctl cluster differences` says, and a rebuild erases it";
-            return Err(DriverError::host("prepare", cause));
+        let (old, new) = (&before.spec.image, &after.spec.image);
+        if same_placement && (old.disk_sha256 != new.disk_sha256 || old.layer != new.layer) {
+            return Err(DriverError::host("prepare", OTHER_IMAGE));
         }
         let running = slot.running().is_some();
         if running && !same_placement {

@@ -17,7 +17,7 @@ use nube_types::{ImageId, InstanceId, Mib, OperationId};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::agents::facts;
+use crate::agents::{desired, facts};
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Upload;
 use crate::reconcile::propose;
@@ -294,10 +294,10 @@ impl Job<'_> {
             match operation.disk {
                 Origin::Volume(id) => target.volume_id = id.to_string(),
                 Origin::Instance(id) => {
-                    target.placement_epoch = state
-                        .instances
-                        .get(&id)
-                        .map_or(0, |instance| instance.epoch.0)
+                    if let Some(instance) = state.instances.get(&id) {
+                        target.placement_epoch = instance.epoch.0;
+                        target.image_digests = desired::image_digests(&state, instance);
+                    }
                 }
             }
             node = node.or(disk.node);

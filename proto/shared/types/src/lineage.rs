@@ -7,6 +7,11 @@ use serde::{Deserialize, Serialize};
 /// A lineage remembers this many marks. Of copies that are further apart, the order is unknown.
 pub const MARKS_MAX: usize = 32;
 
+/// A host's reason for refusing to start or copy a disk under another image than its own. The state
+/// machine recognizes it in a failed collection, so it must not be reworded.
+pub const OTHER_IMAGE: &str = "the guest's disk was made on another image; the operator can keep it \
+                               as `cloudctl cluster differences` says, and a rebuild erases it";
+
 /// One point in a lineage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Mark {

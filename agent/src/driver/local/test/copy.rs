@@ -133,6 +133,10 @@ async fn another_placement_has_another_disk() {
         disk: other,
         boot: None,
     };
+    let mut layered = first.clone();
+    layered.image.layer = Some(("22".repeat(32), 1));
+    let kept = driver.prepare(&layered, &other).await.expect_err("refused");
+    assert!(kept.to_string().contains("another image"), "{kept}");
     first.image.disk_sha256 = "11".repeat(32);
     let kept = driver.prepare(&first, &other).await.expect_err("refused");
     assert!(kept.to_string().contains("another image"), "{kept}");

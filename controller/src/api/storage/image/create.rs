@@ -22,7 +22,7 @@ use nube_types::ability::Ability;
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 use tonic::Status;
 
-use crate::agents::facts;
+use crate::agents::{desired, facts};
 use crate::api::compute::stream;
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::storage::upload;
@@ -238,6 +238,7 @@ pub(in crate::api) async fn copy_disk(
     let kind = open_stream::Kind::Disk(DiskTarget {
         placement_epoch: instance.epoch.0,
         layer,
+        image_digests: desired::image_digests(&context.views.now(), &instance),
     });
     // Keep `down` until the end: the host aborts the copy when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;

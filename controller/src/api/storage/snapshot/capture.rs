@@ -18,6 +18,7 @@ use nube_state::{Blob, Instance, Node, State};
 use nube_types::limits::{REASON_BYTES_MAX, UPLOADS_PER_PROJECT_MAX};
 use tonic::Status;
 
+use crate::agents::desired;
 use crate::agents::facts::cut;
 use crate::api::compute::stream;
 use crate::api::mutate::Change;
@@ -192,6 +193,7 @@ impl Saving {
             placement_epoch: awake.epoch.0,
             key: secret.memory_key(key_id).to_vec().into(),
             for_copies: purpose == Purpose::Clones,
+            image_digests: desired::image_digests(&context.views.now(), &awake),
         });
         let Attached { up, down } = stream::open(context, &awake, kind, 0).await?;
         let mut saving = Self {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::COLLECTIONS_PER_CLASS_MAX;
-use nube_types::{BackupId, Name, ProjectId, TimestampMs};
+use nube_types::{BackupId, Name, ProjectId, TimestampMs, lineage};
 
 use super::{Class, Coursework, Purpose};
 use crate::cluster::node::bounded;
@@ -271,7 +271,7 @@ pub(super) fn review_restore(state: &mut State, class: &Class) {
 }
 
 /// Makes the collections wait for an adopted server again, if they have given it up while the state
-/// did not know where its disk was.
+/// did not know where its disk was, or on which image.
 pub(super) fn reopen(state: &mut State, server: &Instance) {
     let project = server.project;
     let class = super::of_child(state, project).cloned();
@@ -284,7 +284,8 @@ pub(super) fn reopen(state: &mut State, server: &Instance) {
         let coursework = state.coursework.get(&project);
         match coursework.and_then(|coursework| coursework.submissions.get(&key)) {
             Some(Submission::Missing(cause)) => {
-                cause == DISK_MISSING || collection.late_since.is_some()
+                let is_settled = cause == DISK_MISSING || cause.contains(lineage::OTHER_IMAGE);
+                is_settled || collection.late_since.is_some()
             }
             _ => false,
         }

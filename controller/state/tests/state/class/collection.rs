@@ -217,3 +217,30 @@ fn a_disk_that_is_found_on_another_host_is_collected_after_its_adoption() {
     assert_eq!(submission(&cloud), Some(&Submission::Collected(backup)));
     assert!(is_late(&cloud, backup));
 }
+
+#[test]
+fn a_disk_of_another_image_is_collected_after_its_adoption() {
+    let mut cloud = term();
+    cloud.done(collect(1, 0));
+    cloud.report_sleep(true);
+    cloud.fail_backup();
+    cloud.lead(11 * MINUTE_MS);
+    let backup = cloud.running_backup().expect("a backup runs");
+    let cause = nube_types::lineage::OTHER_IMAGE.to_owned();
+    cloud.done(Command::FailOperation(backup, cause));
+    assert!(matches!(submission(&cloud), Some(Submission::Missing(_))));
+
+    let server = cloud.instance(VM).clone();
+    cloud.done(Command::AdoptInstance(Box::new(AdoptInstance {
+        node: HOME,
+        id: VM,
+        epoch: server.epoch,
+        image: server.image,
+        disk: server.disk,
+        is_running: true,
+        volumes: Vec::new(),
+        new_image: None,
+        new: None,
+    })));
+    assert!(is_waiting(&cloud));
+}

@@ -74,6 +74,13 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
     ] {
         assert!(report.contains(found), "{found}:\n{report}");
     }
+    cloud.until("no copy is made under the backup's image", || {
+        nube_e2e::refuses(
+            cloud,
+            "image create wrong --from renewed",
+            "cluster differences",
+        )
+    })?;
     for line in report
         .lines()
         .filter(|line| line.starts_with("  cloudctl --dir "))
