@@ -163,7 +163,7 @@ pub struct Image {
     /// The owner's children may launch from it.
     #[cbor(n(8), skip_if = "std::ops::Not::not")]
     pub for_children: bool,
-    /// It holds part of a lab's snapshot. That pays for its files, so the students who use it do not.
+    /// It is part of a lab's snapshot, or was adopted for a child. Only its owner pays for its files.
     #[cbor(n(9), skip_if = "std::ops::Not::not")]
     pub for_lab: bool,
 }

@@ -152,19 +152,25 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let index = &state.derived.files;
     let is_snapshot = |image: &&Image| snapshot::of_image(state, image.id).is_some();
     let own_images = || image::of_project(state, project);
+    // An image that was adopted for a child has no snapshot, so its owner keeps all of its files.
+    let is_adopted = |image: &&Image| image.for_lab && !is_snapshot(image);
     // These are the files that the project needs, and that no billed image pays for.
     let used = index
         .uses
         .range((project, ImageId(0))..=(project, ImageId(u64::MAX)));
     let used = used.filter_map(|((_, id), _)| state.images.get(id));
-    let images = used.chain(own_images().filter(|image| image.is_billed() || is_snapshot(image)));
+    let used = used.filter(|image| !is_adopted(image));
+    let is_needed = |image: &&Image| image.is_billed() || image.for_lab || is_snapshot(image);
+    let images = used.chain(own_images().filter(is_needed));
     let sources = volume::of_project(state, project).flat_map(Volume::blobs);
     let handouts =
         crate::identity::class::of_parent(state, project).flat_map(|class| &class.handouts);
     let archives = handouts.map(|handout| &handout.archive);
     let needed = images.flat_map(Image::blobs).chain(sources).chain(archives);
     let unpaid = needed.filter(|file| !index.is_paid(file.sha256));
-    let mut kept: BTreeMap<_, _> = unpaid.map(|file| (file.sha256, file.size_bytes)).collect();
+    let adopted = own_images().filter(is_adopted).flat_map(Image::own_blobs);
+    let all = unpaid.chain(adopted);
+    let mut kept: BTreeMap<_, _> = all.map(|file| (file.sha256, file.size_bytes)).collect();
     // The project pays for some of them already, as files of its snapshots and backups.
     if !kept.is_empty() {
         let snapshots = own_images().filter(is_snapshot).flat_map(Image::own_blobs);

@@ -8,12 +8,19 @@ use crate::command::{LaunchInstances, RegisterImage};
 use crate::compute::instance::{self, Instance};
 use crate::network::network;
 use crate::storage::backup::Origin;
-use crate::storage::{image, volume};
+use crate::storage::{image, kept, volume};
 use crate::{Image, Outcome, Refusal, State, resource};
 
 pub(super) fn create_missing(state: &mut State, command: &AdoptInstance) -> Result<(), Refusal> {
     if let Some(new_image) = &command.new_image {
         create_image(state, new_image)?;
+        let recorded = state.instances.get(&command.id);
+        let user = recorded.map(|instance| instance.project);
+        let user = user.or(command.new.as_ref().map(|new| new.launch.project));
+        // A child may have no quota for the files of a layer, which would count as its kept files.
+        if new_image.clones_of.is_some() && user != Some(new_image.project) {
+            kept::set_for_lab(state, new_image.id, true);
+        }
     }
     match &command.new {
         Some(new) => create_instance(state, command, new),

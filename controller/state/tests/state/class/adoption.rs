@@ -6,8 +6,9 @@ use nube_state::compute::instance::sleep::Request;
 use nube_state::network::network;
 use nube_state::storage::backup::Origin;
 use nube_state::storage::displaced::Copies;
+use nube_state::storage::kept;
 use nube_state::storage::loss::explanation;
-use nube_state::{Command, DesiredState, HostFailurePolicy};
+use nube_state::{Blob, Command, DesiredState, HostFailurePolicy};
 use nube_types::{ImageId, InstanceId, PlacementEpoch};
 
 use super::reset::to_template;
@@ -150,4 +151,38 @@ fn an_unknown_server_brings_its_template_back_without_offering_it() {
     assert_eq!(cloud.instance(id).image, template);
     let image = cloud.state().images.get(&template).expect("it is recorded");
     assert!(!image.is_for(cloud.state(), PROJECT));
+}
+
+#[test]
+fn the_parent_keeps_the_files_of_an_adopted_snapshot() {
+    let mut cloud = term();
+    let file = |byte, mib: u64| Blob {
+        sha256: [byte; 32],
+        size_bytes: mib << 20,
+    };
+    let kept_mib = |cloud: &Cloud, project| kept::metered_mib(cloud.state(), project);
+    let before_mib = kept_mib(&cloud, TEACHER);
+    let snapshot = RegisterImage {
+        project: TEACHER,
+        disk: file(77, 30),
+        layer: Some(file(78, 2)),
+        kernel: None,
+        initrd: None,
+        clones_of: Some(VM),
+        ..fixture::image(ImageId(77), "adopted")
+    };
+    let server = cloud.instance(VM).clone();
+    cloud.done(Command::AdoptInstance(Box::new(AdoptInstance {
+        node: server.node,
+        id: VM,
+        epoch: server.epoch,
+        image: snapshot.id,
+        disk: server.disk,
+        is_running: true,
+        volumes: Vec::new(),
+        new: None,
+        new_image: Some(snapshot),
+    })));
+    assert_eq!(kept_mib(&cloud, PROJECT), 0);
+    assert_eq!(kept_mib(&cloud, TEACHER), before_mib + 32);
 }
