@@ -20,7 +20,7 @@ use nube_types::{Mib, NodeId, PlacementEpoch, ProjectId, VolumeId};
 use tonic::{Request, Status};
 
 use crate::agents::copies::{self, HeldCopy, Inventories};
-use crate::api::mutate::{self, mutate};
+use crate::api::mutate::{self, Applied, mutate};
 use crate::api::{resolve, warning};
 use crate::context::Context;
 use crate::wire::{field, status};
@@ -95,12 +95,24 @@ fn check_options(request: &v1::AdoptDiskRequest) -> Result<(), Status> {
     Ok(())
 }
 
+/// Warns if the host is oversold. An adoption is not refused for that, because the guest is there.
+fn review(request: &v1::AdoptDiskRequest, applied: &Applied<'_>) {
+    let host = resolve::node(applied.state, &request.node).ok();
+    if let Some(host) = host.filter(|host| host.oversold) {
+        warning::add(format!(
+            "host {} now promises more than it has; move or stop some of its guests",
+            host.facts.name
+        ));
+    }
+}
+
 /// Records in the state an instance or a volume that a host has.
 pub async fn adopt(
     context: &Context,
     request: Request<v1::AdoptDiskRequest>,
 ) -> Result<(), Status> {
     let (permit, change) = mutate::take(request)?;
+    let change = change.reviewed_by(review);
     check_options(&change)?;
     let disk = parse_disk(&change.disk)?;
     if mutate::remembered(context, &change, &permit)
@@ -314,6 +326,34 @@ mod test {
 
     use super::*;
     use crate::fixture::{ClusterFixture, NETWORK};
+
+    #[tokio::test]
+    async fn an_adoption_warns_only_of_an_oversold_host() {
+        let mut cluster = ClusterFixture::new();
+        cluster.launch("server", 1, NETWORK, &[]);
+        cluster.done(Command::RegisterNode(nube_state::NodeFacts {
+            agent_epoch: 2,
+            memory: Mib(1),
+            ..crate::fixture::facts(NodeId(1))
+        }));
+        let applied = Applied {
+            state: &cluster.state,
+            project: crate::fixture::PROJECT,
+            outcome: &nube_state::Outcome::Done,
+        };
+        for (node, is_oversold) in [("node-1", true), ("node-2", false)] {
+            let request = v1::AdoptDiskRequest {
+                node: node.to_owned(),
+                ..Default::default()
+            };
+            let call = async {
+                review(&request, &applied);
+                Ok::<_, Status>(tonic::codegen::http::Response::new(()))
+            };
+            let response = warning::attach(call).await.expect("a response");
+            assert_eq!(!response.headers().is_empty(), is_oversold, "{node}");
+        }
+    }
 
     #[test]
     fn a_copy_that_becomes_a_volume_takes_no_name() {

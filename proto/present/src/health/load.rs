@@ -215,7 +215,7 @@ pub fn lessons_without_room(count: u64, classes: &[String]) -> Check {
 }
 
 /// Checks that memory is left and that no host is oversubscribed. The scheduler never
-/// oversubscribes a host, so that only happens when its capacity shrinks.
+/// oversubscribes a host, so that only happens when its capacity shrinks or a guest is adopted.
 fn capacity(load: &Load) -> Option<Check> {
     let is_oversold = |node: &&Node| {
         let vcpus_max = u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent) / 100;
@@ -236,7 +236,7 @@ fn capacity(load: &Load) -> Option<Check> {
     let percent = (used * 100).checked_div(total)?;
     if !oversold.is_empty() {
         let found = format!("oversold: {}", named(oversold.into_iter()));
-        let todo = "drain these hosts and delete guests: they promise more than they have";
+        let todo = "move or stop guests of these hosts: they promise more than they have";
         return Some(Check::fail(AREA, "room", found, todo));
     }
     let found = format!("{percent} % of the memory is allocated");
