@@ -147,7 +147,8 @@ pub enum Refusal {
     #[n(12)]
     #[error(
         "quota of {resource} exceeded: {asked} asked for, {used} of {limit} used; \
-         delete some, or ask a cluster admin for more, or in a class its teacher"
+         delete only what you can spare, or ask for more: a cluster admin grants it with \
+         `cloudctl project quota`, and a teacher with `cloudctl child update`"
     )]
     QuotaExceeded {
         #[n(0)]
