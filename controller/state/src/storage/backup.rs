@@ -344,14 +344,15 @@ pub(crate) fn remove_unneeded_of_class(state: &mut State, project: ProjectId) ->
         .get(&project)
         .map(collection::needed_backups)
         .unwrap_or_default();
-    let is_last = |backup: &Backup| {
-        loss::last_backup(state, backup.origin).is_some_and(|last| last.id == backup.id)
+    let is_last_and_back = |backup: &Backup| {
+        backup.is_back()
+            && loss::last_backup(state, backup.origin).is_some_and(|last| last.id == backup.id)
     };
     let unneeded = of_project(state, project).filter(|backup| {
         backup.is_of_class
             && !needed.contains(&backup.id)
             && !backup.is_held
-            && !(backup.is_back() && is_last(backup))
+            && !is_last_and_back(backup)
             && crate::reference::check_unused(state, *backup).is_ok()
     });
     let unneeded = Vec::from_iter(unneeded.cloned());
