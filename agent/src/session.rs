@@ -39,6 +39,7 @@ use hub::{Hub, HubInput, HubOutput, TICK_MS};
 use rules::LinkId;
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every event is a message")]
 pub enum LinkEvent {
     /// The session is open; messages for the controller go here.
     Up(mpsc::Sender<AgentMessage>),
