@@ -34,6 +34,7 @@ pub enum Input<'a> {
 
 /// An action for the caller. Perform them in order.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most outputs are messages")]
 pub enum Output {
     Down(Down),
     /// The agent is alive.
