@@ -34,6 +34,10 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "the stock host's own shell, with that host's address",
     ),
     (
+        "agent/src/sandbox/read_only.rs",
+        "its test breaks a disk with a constant script, in a mount namespace of its own",
+    ),
+    (
         "agent/src/guest/keys/test.rs",
         "it tests a script for guests",
     ),
