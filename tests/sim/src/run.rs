@@ -386,7 +386,7 @@ impl World {
                 let word = instance.state.word();
                 return Some(format!("{id} is {word}; running on host {agent}: {runs}"));
             }
-            if !sim_agent.host.sleepers.is_settled(instance) {
+            if !sim_agent.host.sleepers.is_settled(state, instance) {
                 return Some(format!("host {agent} differs on the sleep of {instance:?}"));
             }
             let paused = sim_agent.host.paused.contains(id);

@@ -9,7 +9,8 @@ use nube_agent::session::hub::{HubInput, TICK_MS};
 use nube_agent::sleep::{Journal, SleepSettings, report};
 use nube_proto::agent::v1::agent_message::Message;
 use nube_proto::agent::v1::{AgentMessage, SleepReport};
-use nube_state::Instance;
+use nube_state::compute::instance::sleep::hold;
+use nube_state::{Instance, State};
 use nube_types::InstanceId;
 
 use self::rest::Cause;
@@ -42,7 +43,11 @@ impl Sleepers {
         journal.is_none_or(|journal| journal.message(id).entries.is_empty())
     }
 
-    pub fn is_settled(&self, instance: &Instance) -> bool {
+    pub fn is_settled(&self, state: &State, instance: &Instance) -> bool {
+        let has_offered_room = self.sleeps_without_room(instance.id);
+        // During a collection, the state keeps the room that the host has offered.
+        let is_room_settled = has_offered_room == instance.sleeps_without_room()
+            || has_offered_room && hold::is_brief(state, instance);
         self.is_acknowledged(instance.id)
             && self.is_asleep(instance.id) == instance.is_asleep()
             && (instance.wait().is_some()
@@ -50,7 +55,7 @@ impl Sleepers {
                     .sleep
                     .as_ref()
                     .is_none_or(|sleep| sleep.pending.is_none()))
-            && self.sleeps_without_room(instance.id) == instance.sleeps_without_room()
+            && is_room_settled
     }
 
     pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, SleepSettings)>) {

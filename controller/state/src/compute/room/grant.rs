@@ -248,6 +248,7 @@ pub fn is_leaving(state: &State, instance: &Instance) -> bool {
     let falls_asleep = room.is_vm
         && instance.is_up()
         && !instance.wants_to_wake()
+        && !sleep::hold::is_brief(state, instance)
         && instance
             .sleep
             .as_ref()

@@ -91,6 +91,7 @@ fn collecting() -> Cloud {
 fn a_vm_keeps_its_room_during_a_collection() {
     let mut cloud = collecting();
     assert_eq!(cloud.memory_used_mib(HOME), RUNNING_MIB);
+    assert!(!grant::is_leaving(cloud.state(), cloud.instance(FIRST)));
     let backup = operation::running(cloud.state())
         .find(|running| running.as_backup().is_some())
         .map(|running| running.id);

@@ -46,7 +46,7 @@ pub(crate) fn is_possible(state: &State, instance: &Instance) -> bool {
 
 /// Returns whether the instance is held only for a collection, and wakes afterwards. Such an instance
 /// keeps its room.
-pub(crate) fn is_brief(state: &State, instance: &Instance) -> bool {
+pub fn is_brief(state: &State, instance: &Instance) -> bool {
     let after_hold = instance.sleep.as_ref().and_then(|sleep| sleep.after_hold);
     after_hold == Some(Request::Wake) && !super::is_limited(state, instance)
 }
