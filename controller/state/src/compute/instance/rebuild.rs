@@ -14,7 +14,7 @@ use crate::compute::instance::admission::{self, Action};
 use crate::compute::instance::{
     self, DesiredState, Instance, InstanceStage, InstanceState, keys, pinned, resize, update,
 };
-use crate::identity::class::Requester;
+use crate::identity::class::{Requester, reset};
 use crate::outcome::{Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
@@ -137,6 +137,7 @@ pub(crate) fn replace_disk(
     instance.restored = None;
 
     state.atomically(|state| {
+        reset::note_new_disk(state, &before);
         renew_placement(state, &before, instance.clone())?;
         if let Some(root) = root_volume {
             volume::refill::from_image(state, root, &instance)?;

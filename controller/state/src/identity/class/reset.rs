@@ -90,6 +90,26 @@ pub(crate) fn note_restore(state: &mut State, backup: &Backup) {
     });
 }
 
+/// Notes that the instance gets a new disk, in place of any that an undo has brought back.
+pub(crate) fn note_new_disk(state: &mut State, instance: &Instance) {
+    let disk = protection::root_disk(state, instance.id);
+    let backups = backup::of_origin(state, instance.project, disk).into_iter();
+    let brought_back = backups.filter(|backup| backup.is_back());
+    for id in Vec::from_iter(brought_back.map(|backup| backup.id)) {
+        mark_replaced_again(state, id);
+    }
+}
+
+fn mark_replaced_again(state: &mut State, id: BackupId) {
+    let index = state.index;
+    state.backups.update(&id, |backup| {
+        if let Some(back) = &mut backup.brought_back {
+            back.is_replaced_again = true;
+            backup.revision = index;
+        }
+    });
+}
+
 /// Tells the teacher if a server that was lost has come back with a disk that a reset had replaced.
 pub(crate) fn note_recovery(state: &mut State, operation: &Operation, backup: BackupId) {
     let backup = state.backups.get(&backup);
@@ -310,13 +330,7 @@ fn keep(state: &mut State, project: ProjectId, backup: BackupId, cables: Option<
         backup,
         replaced_at: state.time,
     };
-    let index = state.index;
-    state.backups.update(&backup, |backup| {
-        if let Some(back) = &mut backup.brought_back {
-            back.is_replaced_again = true;
-            backup.revision = index;
-        }
-    });
+    mark_replaced_again(state, backup);
     super::update_coursework(state, project, |coursework| {
         coursework.replaced_disks.push(disk);
         coursework

@@ -152,6 +152,17 @@ fn a_disk_that_an_undo_has_brought_back_stays_until_a_newer_backup() {
 }
 
 #[test]
+fn a_disk_that_an_undo_has_brought_back_expires_after_a_rebuild() {
+    let (mut cloud, term_work) = undone();
+    cloud.done(fixture::settings::rebuild(VM, IMAGE, None));
+    cloud.settle();
+    let backup = cloud.state().backups.get(&term_work).expect("it is kept");
+    assert!(reset::is_reverted_by(cloud.state(), backup));
+    pass_days(&mut cloud, 8);
+    assert!(cloud.state().backups.is_empty());
+}
+
+#[test]
 fn a_recovery_after_an_undo_uses_the_backup_that_the_undo_restored() {
     let mut cloud = term();
     let term_work = reset(&mut cloud);
