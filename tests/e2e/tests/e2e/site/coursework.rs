@@ -10,10 +10,15 @@ use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl};
 
 fn hand_out(cloud: &Cloud) -> Result<()> {
+    hand_out_with(cloud, "")
+}
+
+fn hand_out_with(cloud: &Cloud, arguments: &str) -> Result<()> {
     let folder = cloud.scratch().join("work");
     fs::create_dir_all(&folder)?;
     fs::write(folder.join("task $(id).txt"), "solve it")?;
-    ctl(cloud, &format!("class hand-out linux {}", folder.display())).map(drop)
+    let line = format!("class hand-out linux {} {arguments}", folder.display());
+    ctl(cloud, line.trim_end()).map(drop)
 }
 
 fn await_handout(cloud: &Cloud, student: &str) -> Result<()> {
@@ -161,7 +166,7 @@ fn a_restored_cluster_overwrites_no_answer() -> Result<()> {
     ctl(cloud, "class sleep linux")?;
     await_sleep(cloud, "ada", true)?;
     await_sleep(cloud, "bob", true)?;
-    hand_out(cloud)?;
+    hand_out_with(cloud, "--replace")?;
     ctl(cloud, &format!("cluster backup {}", file.display()))?;
     fs::copy(cloud.dir().join("controller-1/cluster.secret"), &secret)?;
     ctl(cloud, "class start linux ada@example.com")?;
@@ -188,9 +193,7 @@ fn a_restored_cluster_overwrites_no_answer() -> Result<()> {
         Ok(())
     })?;
     assert_eq!(run(cloud, "ada", "cat work/task*")?.trim(), "42");
-    let folder = cloud.scratch().join("work");
-    let replace = format!("{} {} --replace", folder.display(), project("ada"));
-    ctl(cloud, &format!("class hand-out linux {replace}"))?;
+    hand_out_with(cloud, &format!("{} --replace", project("ada")))?;
     await_handout(cloud, "ada")
 }
 
