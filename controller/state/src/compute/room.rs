@@ -297,7 +297,9 @@ fn follow_held(state: &State, before: &Instance, after: &mut Instance) {
     let is_stopped = after.state == InstanceState::Stopped && !restarts_after_move;
 
     // A host that has not applied the newest generation may boot the guest in spite of its promise.
-    let is_at_rest = after.is_billed_asleep() && !after.wants_to_wake();
+    let is_at_rest = after.is_billed_asleep()
+        && !after.wants_to_wake()
+        && !instance::sleep::ends_with_placement(state, before, after);
     let is_saved = is_at_rest
         && after.last_release() > after.undone_release()
         && after.applied_generation >= after.generation
@@ -359,7 +361,7 @@ fn follow_released(state: &State, before: &Instance, after: &mut Instance) {
     }
     if before.reboot_count != after.reboot_count || after.is_off_without_room() {
         after.state = InstanceState::Pending;
-    } else if !after.is_asleep() {
+    } else if !after.is_asleep() || instance::sleep::ends_with_placement(state, before, after) {
         grant::seize(state, after);
     }
 }

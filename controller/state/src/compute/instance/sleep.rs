@@ -371,11 +371,20 @@ fn arrive_asleep(state: &State, instance: &mut Instance) {
     }
 }
 
+fn arrives_asleep(state: &State, before: &Instance, after: &Instance) -> bool {
+    let begun_move = moves::begun(state, after.id).and_then(|operation| operation.as_move());
+    before.node != after.node && begun_move.is_some_and(|work| work.is_asleep) && after.is_up()
+}
+
+/// Returns whether the change gives the instance a placement that does not continue its sleep.
+pub(crate) fn ends_with_placement(state: &State, before: &Instance, after: &Instance) -> bool {
+    before.epoch != after.epoch && !arrives_asleep(state, before, after)
+}
+
 /// Updates the sleep and its runs before each change of an instance is stored.
 pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance) {
     let is_up = after.is_up();
-    let begun_move = moves::begun(state, after.id).and_then(|operation| operation.as_move());
-    if before.node != after.node && begun_move.is_some_and(|work| work.is_asleep) && is_up {
+    if arrives_asleep(state, before, after) {
         return arrive_asleep(state, after);
     }
     let Some(sleep) = &mut after.sleep else {

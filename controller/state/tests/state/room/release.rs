@@ -4,7 +4,7 @@ use nube_state::cluster::node::overcommit::Overcommit;
 use nube_state::command::PowerAction;
 use nube_state::compute::instance::sleep::Request;
 use nube_state::{Command, InstanceState, InstanceType};
-use nube_types::{InstanceId, Mib};
+use nube_types::{InstanceId, Mib, PlacementEpoch};
 
 use super::{FIRST, RUNNING_MIB, SECOND, THIRD, empty};
 use crate::fixture::room::{self, CONTAINER, ORDINARY, WHOLE, WHOLE_MIB};
@@ -35,6 +35,20 @@ fn a_stop_frees_vcpus_and_memory_only_for_a_releasing_type() {
             "{size}"
         );
     }
+}
+
+#[test]
+fn a_sleeper_that_runs_in_a_newer_placement_takes_its_room_again() {
+    let mut cloud = empty();
+    cloud.run_on_home(PROJECT, FIRST, WHOLE);
+    cloud.sleep_and_release(FIRST);
+    assert_eq!(cloud.memory_used_mib(HOME), 0);
+    let sleeper = cloud.instance(FIRST);
+    let mut rebuilt = fixture::observed(FIRST, InstanceState::Running, sleeper.generation);
+    rebuilt.epoch = PlacementEpoch(sleeper.epoch.0 + 1);
+    cloud.report(HOME, vec![rebuilt], false);
+    assert!(!cloud.instance(FIRST).is_asleep());
+    assert_eq!(cloud.memory_used_mib(HOME), RUNNING_MIB);
 }
 
 #[test]
