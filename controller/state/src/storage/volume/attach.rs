@@ -312,7 +312,7 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
         .iter()
         .map(|wanted| (wanted.volume, Some(wanted.path.as_str())));
     let mut volumes = Vec::<Volume>::new();
-    let mut space_needed = size.disk;
+    let mut volumes_mib = 0_u64;
     let stale = |why| Refusal::StalePlacement {
         node: new.node,
         why,
@@ -333,11 +333,10 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
                 volume.name
             )));
         }
-        space_needed.0 = space_needed
-            .0
-            .saturating_add(space_needed_on(&volume, new.node).0);
+        volumes_mib = volumes_mib.saturating_add(space_needed_on(&volume, new.node).0);
         volumes.push(guest.check(state, volume, path)?);
     }
+    let space_needed = Mib(size.disk.0.saturating_add(volumes_mib));
     if let Some(why) = volume::why_no_space(state, new.node, space_needed) {
         return Err(stale(why));
     }
@@ -345,8 +344,14 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
         let rule = "a VM with volumes cannot resume saved memory; leave out one or the other";
         return Err(Refusal::invalid("resume_memory", rule));
     }
-    // The launch is the last check, and the first change.
-    let outcome = instance::launch::launch_into(state, launch, None, command.root.is_some())?;
+    let outcome = state.atomically(|state| {
+        let outcome = instance::launch::launch_into(state, launch, None, command.root.is_some())?;
+        // Besides its disk, the instance has taken space for its image and its saved memory.
+        match volume::why_no_space(state, new.node, Mib(volumes_mib)) {
+            Some(why) if version::current(state) >= version::V4 => Err(stale(why)),
+            _ => Ok(outcome),
+        }
+    })?;
     for mut volume in volumes {
         volume::assign(state, &mut volume, new.node);
         volume::store(state, volume);

@@ -1,10 +1,11 @@
 //! What an instance takes on its host while it runs, is stopped and sleeps.
 
 use nube_state::cluster::node::overcommit::Overcommit;
-use nube_state::command::PowerAction;
+use nube_state::command::{LaunchWithVolumes, PowerAction};
 use nube_state::compute::instance::sleep::Request;
+use nube_state::storage::volume::attach::Wanted;
 use nube_state::{Command, InstanceState, InstanceType};
-use nube_types::{InstanceId, Mib, PlacementEpoch};
+use nube_types::{InstanceId, Mib, PlacementEpoch, VolumeId};
 
 use super::{FIRST, RUNNING_MIB, SECOND, THIRD, empty};
 use crate::fixture::room::{self, CONTAINER, ORDINARY, WHOLE, WHOLE_MIB};
@@ -136,6 +137,29 @@ fn saved_memory_has_its_disk_space_from_the_launch_on() {
     }
     let tenth = room::launch(PROJECT, InstanceId(10), WHOLE, HOME);
     cloud.refuses(Command::LaunchInstances(tenth), "disk MiB: needs 1664");
+}
+
+#[test]
+fn the_volumes_of_a_launch_must_fit_beside_its_saved_memory() {
+    let mut cloud = empty();
+    for id in 1..=7 {
+        cloud.launch_on_home(PROJECT, InstanceId(id), WHOLE);
+    }
+    let free_mib = cloud.host(HOME).disk_promised_max().0 - cloud.state().node_use(HOME).disk.0;
+    let spare_mib = free_mib - 1_024 - WHOLE_MIB;
+    let (too_large, fitting) = (VolumeId(1), VolumeId(2));
+    cloud.done(fixture::storage::create(too_large, spare_mib + 1));
+    cloud.done(fixture::storage::create(fitting, spare_mib));
+    let launch_with = |volume| {
+        let path = String::new();
+        Command::LaunchWithVolumes(Box::new(LaunchWithVolumes {
+            launch: room::launch(PROJECT, InstanceId(8), WHOLE, HOME),
+            root: None,
+            volumes: vec![Wanted { volume, path }],
+        }))
+    };
+    cloud.refuses(launch_with(too_large), "its disk has no space");
+    cloud.done(launch_with(fitting));
 }
 
 #[test]
