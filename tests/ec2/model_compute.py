@@ -315,6 +315,11 @@ BASELINES = {
     "autoscaling:SetDesiredCapacity": Baseline(
         "AutoScalingGroupName=@fleet DesiredCapacity=1", "fleet"
     ),
+    "autoscaling:SetInstanceProtection": Baseline(
+        "AutoScalingGroupName=@fleet InstanceIds=@member ProtectedFromScaleIn=false",
+        "fleet",
+        moved="InstanceIds=Instances.InstanceId ProtectedFromScaleIn=Instances.ProtectedFromScaleIn",
+    ),
     "autoscaling:DescribeAutoScalingGroups": Baseline(
         "@member @fleet_tag",
         forms=[
