@@ -95,8 +95,8 @@ fn schemathesis_finds_no_server_error() -> Result<()> {
             finished.ok().map(drop)
         };
         // A stream is framed, so Schemathesis cannot compare it with its schema.
-        let streams =
-            "BackupCluster|DownloadBackupFiles|DownloadImage|ReadSerialLog|Watch|WatchInstance";
+        let streams = "BackupCluster|CapturePackets|DownloadBackupFiles|DownloadCollection|\
+                       DownloadImage|ReadSerialLog|Watch|WatchInstance";
         fuzz(&[
             "--checks=not_a_server_error",
             &format!("--include-operation-id-regex=^({streams})$"),
