@@ -15,6 +15,9 @@ use ureq::http::{HeaderMap, Request, Response};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body};
 
+/// The crawl also follows the link that downloads all files of a guest's backup.
+const BODY_BYTES_MAX: u64 = 256 << 20;
+
 /// The access key of a new principal.
 pub struct Login {
     pub key_id: String,
@@ -223,10 +226,11 @@ impl Visitor {
     /// A POST if there is a body.
     pub fn send(&self, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Result<Reply> {
         let (head, mut body) = self.open(path, headers, body)?.into_parts();
+        let bytes = body.with_config().limit(BODY_BYTES_MAX).read_to_vec()?;
         Ok(Reply {
             status: head.status.as_u16(),
             headers: head.headers,
-            body: String::from_utf8_lossy(&body.read_to_vec()?).into_owned(),
+            body: String::from_utf8_lossy(&bytes).into_owned(),
         })
     }
 
