@@ -12,6 +12,7 @@ mod peer;
 mod renew;
 mod revocation;
 mod site;
+mod unread;
 mod width;
 
 use std::sync::Arc;

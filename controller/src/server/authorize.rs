@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http_body_util::BodyExt;
 use nube_state::State;
 use nube_state::cluster::ca::{self, Stage};
 use tonic::Status;
@@ -17,6 +16,7 @@ use tower::{Layer, Service};
 
 use super::listener::Connection;
 use super::revocation::RevocableBody;
+use super::unread::drain;
 use super::{connect, observe, revocation, width};
 use crate::api::warning;
 use crate::auth::identity;
@@ -27,10 +27,6 @@ use crate::auth::{
 };
 use crate::context::{Context, SharedContext};
 use crate::wire::status;
-
-/// How much of a rejected request is drained. Unary requests are smaller.
-const REST_BYTES_MAX: usize = 64 << 10;
-const REST_WAIT: Duration = Duration::from_secs(2);
 
 /// The only method that an expired certificate may call.
 const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
@@ -224,19 +220,6 @@ fn wrong_port(context: &Context) -> http::Response<Body> {
 fn refuse(rest: Body, status: &Status) -> http::Response<Body> {
     drain(rest);
     status.clone().into_http()
-}
-
-/// Briefly reads a refused request. Otherwise HTTP/2 counts the data still in flight as a client
-/// error, and closes the whole connection after `RESETS_MAX` of those.
-fn drain(mut rest: Body) {
-    tokio::spawn(tokio::time::timeout(REST_WAIT, async move {
-        let mut bytes = 0;
-        while bytes <= REST_BYTES_MAX
-            && let Some(Ok(frame)) = rest.frame().await
-        {
-            bytes += frame.data_ref().map_or(0, Bytes::len);
-        }
-    }));
 }
 
 /// The inputs of the authorization decision.

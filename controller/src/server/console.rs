@@ -24,6 +24,7 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::listener::{self, Connection, Limits};
 use super::observe::Observe;
+use super::unread::DrainOnDrop;
 use super::{RESETS_MAX, connect, ec2};
 use crate::api;
 use crate::context::SharedContext;
@@ -153,7 +154,7 @@ async fn serve(
             let keys = Arc::clone(&keys);
             let api = Arc::clone(&services.0);
             async move {
-                let request = request.map(nube_ec2::Body::new);
+                let request = request.map(|body| nube_ec2::Body::new(DrainOnDrop::new(body)));
                 if nube_ec2::is_for_endpoint(&request) {
                     Ok(nube_ec2::serve(&*keys, request).await)
                 } else if connect::is_for_api(&request) {

@@ -131,6 +131,21 @@ async fn a_connection_without_a_login_is_served_and_then_closed() {
 }
 
 #[tokio::test]
+async fn a_refusal_before_the_body_leaves_the_connection_to_the_next_request() {
+    let console = Console::start(Limits::default()).await;
+    let mut stream = console.connect(&["http/1.1"]).await;
+    let head =
+        "POST /nube.v1.Unknown/Method HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.expect("sent");
+    stream.flush().await.expect("sent");
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.expect("an answer");
+    assert_eq!(&status, b"HTTP/1.1 404");
+    let rest = exchange(stream, &format!("{{}}{LOGIN}connection: close\r\n\r\n")).await;
+    assert!(rest.contains("HTTP/1.1 200"), "{rest}");
+}
+
+#[tokio::test]
 async fn oversized_headers_are_refused() {
     let console = Console::start(Limits::default()).await;
     // Exactly the limit, without an end: unread bytes would reset the connection.
