@@ -176,6 +176,13 @@ fn check(url: &str, reply: &Reply) -> Result<()> {
     Ok(())
 }
 
+/// Only reading a backup shows whether it has a file system, so its link is offered in any case.
+fn is_backup_of_blank_disk(url: &str, reply: &Reply) -> bool {
+    pattern_of(url) == "/volumes/backups/ID/files"
+        && reply.status == 422
+        && reply.body.contains("ext4 can be read")
+}
+
 /// A link is offered only to a caller who may follow it, so each must answer with 200.
 fn crawl(visitor: &Visitor) -> Result<Pages> {
     let mut pages = Pages::new();
@@ -185,6 +192,9 @@ fn crawl(visitor: &Visitor) -> Result<Pages> {
     while let Some((url, referrer)) = queue.pop_front() {
         let reply = visitor.get(&url)?;
         check(&url, &reply)?;
+        if is_backup_of_blank_disk(&url, &reply) {
+            continue;
+        }
         if reply.status != 200 {
             problems.push(format!("{}: {url}, from {referrer}", reply.status));
         } else if reply.header("content-type").starts_with("text/html") {
