@@ -25,9 +25,13 @@ pub fn optional_fields(visit: &Visit) -> impl Iterator<Item = Field> {
         .help(
             "With hours, the servers need room only beside the classes that meet at the same time.",
         );
-    [lessons.flag("--hours")]
-        .into_iter()
-        .chain(zone_and_lead(visit, None).map(Field::advanced))
+    // The command takes the other options only together with `--hours`.
+    let has_hours = !visit.get("lessons").is_empty();
+    let details = zone_and_lead(visit, None).map(|field| Field {
+        flag: field.flag.filter(|_| has_hours),
+        ..field.advanced()
+    });
+    [lessons.flag("--hours")].into_iter().chain(details)
 }
 
 fn zone_and_lead(visit: &Visit, current: Option<&Timetable>) -> [Field; 2] {
