@@ -344,14 +344,7 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
         let rule = "a VM with volumes cannot resume saved memory; leave out one or the other";
         return Err(Refusal::invalid("resume_memory", rule));
     }
-    let outcome = state.atomically(|state| {
-        let outcome = instance::launch::launch_into(state, launch, None, command.root.is_some())?;
-        // Besides its disk, the instance has taken space for its image and its saved memory.
-        match volume::why_no_space(state, new.node, Mib(volumes_mib)) {
-            Some(why) if version::current(state) >= version::V4 => Err(stale(why)),
-            _ => Ok(outcome),
-        }
-    })?;
+    let outcome = launch_beside(state, command, new.node, Mib(volumes_mib))?;
     for mut volume in volumes {
         volume::assign(state, &mut volume, new.node);
         volume::store(state, volume);
@@ -359,6 +352,26 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
     hardware::remember(state, new.id);
     crate::storage::backup::protection::apply_default(state, new.id);
     Ok(outcome)
+}
+
+/// Launches the instance if the host then still has space for its volumes. Besides its disk, the
+/// instance takes space for its image and its saved memory.
+fn launch_beside(
+    state: &mut State,
+    command: &LaunchWithVolumes,
+    node: NodeId,
+    volumes: Mib,
+) -> Result<Outcome, Refusal> {
+    state.atomically(|state| {
+        let has_root_volume = command.root.is_some();
+        let outcome = instance::launch::launch_into(state, &command.launch, None, has_root_volume)?;
+        match volume::why_no_space(state, node, volumes) {
+            Some(why) if version::current(state) >= version::V4 => {
+                Err(Refusal::StalePlacement { node, why })
+            }
+            _ => Ok(outcome),
+        }
+    })
 }
 
 pub(crate) fn detach(
