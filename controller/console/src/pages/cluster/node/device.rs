@@ -48,6 +48,10 @@ pub async fn form(visit: Visit) -> Result<Form> {
         .example("rtx4090")
         .help("Instance types ask for this name. Empty withdraws the device.")
         .initially(offered_as);
+    let name = Field {
+        is_needed_by_command: !withdraws,
+        ..name
+    };
     Ok(Form::new(format!("A device of {}", host.name), "Save", command)
         .summary("A VM gets the device with all its functions. Nube never takes it from a driver of the host.")
         .parent(&host.name, path(&host.id))
