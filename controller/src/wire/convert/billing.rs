@@ -2,10 +2,10 @@
 
 use nube_billing::{PriceVersion, RatedLine, Subject, Unit, UsageInterval};
 use nube_proto::v1;
-use nube_state::State;
 use nube_state::billing::ledger::Ledger;
 use nube_state::billing::{account, price};
 use nube_state::label::history::History;
+use nube_state::{InstanceState, State};
 use nube_types::ProjectId;
 use tonic::Status;
 
@@ -13,6 +13,18 @@ use crate::wire::status;
 
 pub(super) fn nanos(amount: u64) -> i64 {
     i64::try_from(amount).unwrap_or(i64::MAX)
+}
+
+/// A line of traffic has no runs. It accrues while its instance runs and new reports go to its row.
+fn is_accruing(state: &State, line: &RatedLine) -> bool {
+    let Some(row) = &line.traffic else {
+        return line.parts.iter().any(|part| part.end_index.is_none());
+    };
+    let instance = state.instances.get(&row.instance);
+    let prices = state.prices.version_at(state.time);
+    instance.is_some_and(|instance| instance.state == InstanceState::Running)
+        && state.time < row.day.end()
+        && prices.is_none_or(|current| current.version == row.price_version)
 }
 
 pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
@@ -48,7 +60,7 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
         seconds: line.seconds,
         minimum_seconds: line.minimum_seconds_added,
         amount_nanos: line.amount.0,
-        open: line.parts.iter().any(|part| part.end_index.is_none()),
+        open: is_accruing(state, line),
         resource_id: subject.to_string(),
         resource_name,
         mib_seconds: if is_storage { line.quantity } else { 0 },
@@ -201,5 +213,47 @@ pub fn price_book(state: &State, only: Option<ProjectId>) -> v1::PriceBook {
             .collect(),
         unpriced: unpriced.map(str::to_owned).collect(),
         as_of_ms: state.time.0,
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_billing::{TrafficRow, UtcDay, rate_traffic};
+    use nube_types::TimestampMs;
+
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
+
+    #[test]
+    fn only_the_current_traffic_of_a_running_instance_is_open() {
+        let mut cluster = ClusterFixture::new();
+        let running = cluster.launch("running", 1, NETWORK, &[]);
+        let stopped = cluster.launch("stopped", 1, NETWORK, &[]);
+        cluster.seen(stopped, InstanceState::Stopped);
+        let mut state = cluster.state.clone();
+        let yesterday = UtcDay::of_second(state.time.seconds());
+        state.time = yesterday.end();
+        let today = UtcDay::of_second(state.time.seconds());
+        let current = state.prices.version_at(state.time).expect("it has prices");
+
+        let is_open = |instance, day, price_version| {
+            let row = TrafficRow {
+                instance,
+                project: PROJECT,
+                day,
+                price_version,
+                bytes_out: 570,
+                bytes_in: 0,
+                first_index: 1,
+                last_index: 1,
+            };
+            let always = TimestampMs(0)..TimestampMs(u64::MAX);
+            let rated = rate_traffic([row], &state.prices, always);
+            line(Ledger::live(&state, PROJECT), &rated[0]).open
+        };
+        assert!(is_open(running, today, current.version));
+        assert!(!is_open(stopped, today, current.version));
+        assert!(!is_open(running, yesterday, current.version));
+        assert!(!is_open(running, today, current.version - 1));
     }
 }

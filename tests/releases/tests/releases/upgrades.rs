@@ -10,6 +10,7 @@ use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::fixture::{self, THREE};
 use nube_release_tests::listings::{self, Listings};
 use nube_release_tests::programs::Programs;
+use serde_json::Value;
 
 use crate::{FORMAT_1, FORMAT_3, VERSION_1, VERSION_2, VERSION_3};
 
@@ -39,7 +40,16 @@ fn closed_bills(cluster: &Cluster) -> Result<Listings> {
     for (line, list) in [(bill.as_str(), "lines"), ("bill usage", "intervals")] {
         let mut printed = cluster.json(line)?;
         let items = printed[list].as_array_mut().context(list)?;
-        items.retain(|item| !listings::is_open(item));
+        let running: Vec<_> = items
+            .iter()
+            .filter(|item| listings::is_open(item))
+            .map(|item| item["instance_id"].clone())
+            .collect();
+        // Up to 0.4.0, the traffic of a running instance was not marked as open.
+        let is_open_traffic = |item: &Value| {
+            item["resource"] == "internet-out" && running.contains(&item["instance_id"])
+        };
+        items.retain(|item| !listings::is_open(item) && !is_open_traffic(item));
         ensure!(!items.is_empty(), "`{line}` has nothing closed");
         bills.insert(line.to_owned(), printed);
     }
