@@ -82,7 +82,19 @@ fn token(rest: &str, before: char) -> (Kind, usize) {
     if rest.starts_with('\'') {
         return char_literal(rest);
     }
-    (Kind::Code, rest.chars().next().map_or(1, char::len_utf8))
+    (Kind::Code, plain_code(rest))
+}
+
+/// Length of the code before anything that could begin a comment or a literal,
+/// and at least one character.
+fn plain_code(rest: &str) -> usize {
+    let end = rest
+        .bytes()
+        .position(|byte| matches!(byte, b'/' | b'"' | b'\'' | b'#'));
+    let code = &rest[..end.unwrap_or(rest.len())];
+    let without_prefix = code.trim_end_matches(['b', 'c', 'r']);
+    let first = rest.chars().next().map_or(1, char::len_utf8);
+    without_prefix.len().max(first)
 }
 
 /// Block comments nest.
@@ -214,6 +226,14 @@ mod test {
         );
         assert_eq!(parts.literals[4].0, 2);
         assert!(parts.code.contains(" k\n") && parts.code.ends_with(" l"));
+    }
+
+    #[test]
+    fn a_prefix_is_found_after_code_that_ends_in_its_letters() {
+        let parts = RustText::of("#[a] é = bar+br\"x\\\"; cr#\"y\"#; curb\"z\"");
+        let literals = ["x\\", "y", "z"].map(|text| (1, text.to_owned()));
+        assert_eq!(parts.literals, literals);
+        assert_eq!(parts.code.replace(' ', ""), "#[a]é=bar+;;curb");
     }
 
     #[test]

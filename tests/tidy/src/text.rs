@@ -156,6 +156,10 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
 /// where it is a word and not a note.
 fn notes(path: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // Few files have a note, and splitting each line into words is slow.
+    if !NOTES.iter().any(|note| text.contains(note)) {
+        return findings;
+    }
     for (at, line) in text.lines().enumerate() {
         let has_issue = line
             .split('#')
