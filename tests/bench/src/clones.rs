@@ -24,12 +24,14 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let ctl = |line: &str| cloud.ctl(&line.split(' ').collect::<Vec<_>>());
     ctl("ssh-key generate me")?;
     cloud.import("debian-12")?;
-    let launch = "launch debian-12 --type n1.small --cold --wait-timeout 900 --name";
+    let launch = "launch debian-12 --type n1.small --wait-timeout 900 --name";
+    // Clones inherit `--cold`, and would then share no boot snapshot.
     ctl(&format!("{launch} source"))?;
+    cloud.ssh("source", &["cloud-init status --wait"])?;
     let [mut boot, mut running, mut login, mut many] = [const { Vec::new() }; 4];
     for _ in 0..if quick { 1 } else { 3 } {
         let begun = Instant::now();
-        ctl(&format!("{launch} cold"))?;
+        ctl(&format!("{launch} cold --cold"))?;
         ctl("ssh cold -- true")?;
         boot.push(begun.elapsed().as_secs_f64());
         ctl("delete cold --wait")?;

@@ -179,8 +179,8 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     cloud.ctl(&[&rule[..], &http].concat())?;
     let launch = ["launch", "debian-12", "--name", "web", "--type", "n1.small"];
     let more = ["--security-group", "web", "--wait-timeout", "1800"];
-    // Only the clones need a boot snapshot, and they do not inherit `--cold`.
-    cloud.ctl(&[&launch[..], &["--cold"], &more].concat())?;
+    // Clones inherit `--cold`, and twenty full boots are too slow for systemd on two cores.
+    cloud.ctl(&[&launch[..], &more].concat())?;
 
     mirror::serve(&cloud, &internet, "web", "nginx")?;
     let install = "sudo apt-get update && sudo apt-get install --yes nginx && \
