@@ -25,7 +25,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     ctl("ssh-key generate me")?;
     cloud.import("debian-12")?;
     let launch = "launch debian-12 --type n1.small --wait-timeout 900 --name";
-    // Clones inherit `--cold`, and would then share no boot snapshot.
+    // The source is not `--cold`, because its clones would inherit that and share no boot snapshot.
     ctl(&format!("{launch} source"))?;
     cloud.ssh("source", &["cloud-init status --wait"])?;
     let [mut boot, mut running, mut login, mut many] = [const { Vec::new() }; 4];

@@ -179,7 +179,8 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     cloud.ctl(&[&rule[..], &http].concat())?;
     let launch = ["launch", "debian-12", "--name", "web", "--type", "n1.small"];
     let more = ["--security-group", "web", "--wait-timeout", "1800"];
-    // Clones inherit `--cold`, and twenty full boots are too slow for systemd on two cores.
+    // The source is not `--cold`, because its clones would inherit that. Twenty full boots are
+    // too slow for systemd on two cores.
     cloud.ctl(&[&launch[..], &more].concat())?;
 
     mirror::serve(&cloud, &internet, "web", "nginx")?;
