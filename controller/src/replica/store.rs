@@ -5,6 +5,7 @@
 //! is moved aside and recreated.
 
 pub mod fsync;
+mod garbage;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -236,6 +237,7 @@ fn flush(
     db.flush()?;
     nube_failpoint::reach("store-after");
     metrics::events().stored(state.index);
+    garbage::collect();
     Ok(())
 }
 
@@ -251,6 +253,7 @@ fn rebuild(db: &sled::Db, state: &State) -> sled::Result<()> {
         count += 1;
         if count % REBUILD_BATCH == 0 {
             db.apply_batch(std::mem::take(&mut batch))?;
+            garbage::collect();
         }
     }
     db.apply_batch(batch)?;
