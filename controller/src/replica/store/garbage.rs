@@ -1,8 +1,8 @@
 //! Frees the pages that a batch has replaced.
 //!
 //! sled 0.34.7 copies a page for each row of a batch, and queues the old copy until no thread can
-//! read it. Only its housekeeping frees them as fast as large batches add them. That runs rarely
-//! here, so without this module a busy controller would grow by gigabytes.
+//! read it. Large batches fill that queue faster than they empty it. sled's housekeeping would free
+//! the rest, but the store runs it so rarely that a busy controller would grow by gigabytes.
 
 use std::sync::Arc;
 
