@@ -235,7 +235,11 @@ fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) 
                 let name = name.as_str();
                 let has_grown =
                     GROWING.contains(&name) && number(now).ok() >= least(recorded, name);
-                if !(is_open && (has_grown || UNSETTLED.contains(&name))) {
+                let is_unsettled = is_open && (has_grown || UNSETTLED.contains(&name));
+                // Up to 0.4.0, a running instance's traffic of the current day was shown as closed.
+                // A fixture's day is current until the first tick sets the cluster's clock.
+                let is_corrected = name == "open" && recorded["resource"] == "internet-out";
+                if !is_unsettled && !is_corrected {
                     walk(&format!("{path}.{name}"), value, now, found);
                 }
             }
@@ -349,6 +353,17 @@ mod test {
         assert_eq!(count(json!({"revision": "1", "keys": [key, key]})), 1);
         let changed = json!({"id": "a", "revision": "2"});
         assert_eq!(count(json!({"revision": "1", "keys": [changed]})), 1);
+    }
+
+    #[test]
+    fn traffic_may_be_open_again_but_keeps_its_amount() {
+        let count = |old: &str, new: &str| {
+            let table = |row| rows(&format!("resource,amount_nanos,open\n{row}"));
+            differences(&table(old), &table(new)).len()
+        };
+        assert_eq!(count("internet-out,5,false", "internet-out,5,true"), 0);
+        assert_eq!(count("internet-out,5,false", "internet-out,6,false"), 1);
+        assert_eq!(count("address,5,false", "address,5,true"), 1);
     }
 
     #[test]
