@@ -375,12 +375,17 @@ impl Target {
         }
     }
 
+    /// Removes a backup. Its files stay until the next [`Self::expire`].
+    pub async fn remove(&self, backup: Listed) -> anyhow::Result<()> {
+        Ok(self.files.store.delete(&backup.path()).await?)
+    }
+
     /// Removes all but the newest `keep` backups, and then the files that no remaining backup needs.
     pub async fn expire(&self, keep: usize) -> anyhow::Result<()> {
         let backups = self.backups().await?;
         let (expired, kept) = backups.split_at(backups.len().saturating_sub(keep));
         for backup in expired {
-            self.files.store.delete(&backup.path()).await?;
+            self.remove(*backup).await?;
         }
         let stored = self.stored_sizes().await?;
         let mut needed = BTreeSet::new();

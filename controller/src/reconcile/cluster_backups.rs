@@ -1,6 +1,8 @@
 //! The leader's loop for the cluster's own backups. Each one copies only the files that the target
 //! lacks, so the next attempt continues an interrupted one.
 
+mod after_reset;
+
 use std::io;
 use std::time::Duration;
 
@@ -27,21 +29,31 @@ const POLL: Duration = Duration::from_millis(TICK_MS);
 const SAMPLED_FILES: usize = 4;
 
 pub async fn run(context: SharedContext) {
+    // The last backup that a class reset has brought forward. If a new leader does not know it,
+    // it expires like any other.
+    let mut last_early = None;
     loop {
         sleep(POLL).await;
         let state = context.views.now();
-        let due = backup_schedule::current(&state).filter(|schedule| schedule.is_due(&state));
-        let (Some(term), Some(schedule)) = (leading_term(&context), due.cloned()) else {
+        let schedule = backup_schedule::current(&state).cloned();
+        let (Some(term), Some(schedule)) = (leading_term(&context), schedule) else {
             continue;
         };
+        let is_early = !schedule.is_due(&state);
+        if is_early && !after_reset::is_due(&state, &schedule) {
+            continue;
+        }
         let started_at = state.time;
         let next_invoice = numbering::next(&state);
         drop(state);
         let result = tokio::select! {
             () = until_deposed(&context, term) => continue,
             () = until_changed(&context, schedule.revision) => continue,
-            result = back_up(&context, &schedule, term) => result,
+            result = back_up(&context, &schedule, term, last_early) => result,
         };
+        if let Ok(backup) = &result {
+            last_early = is_early.then_some(*backup);
+        }
         let problem = result.err().map(|error| describe(&schedule.plan, &error));
         let attempt = Attempt {
             started_at,
@@ -88,11 +100,13 @@ fn describe(plan: &Plan, error: &anyhow::Error) -> String {
     format!("{}: {}", plan.target, cause.replace(char::is_control, " "))
 }
 
+/// Takes a backup, which may replace `last_early`, and returns it.
 async fn back_up(
     context: &Context,
     schedule: &ClusterBackupSchedule,
     term: u64,
-) -> anyhow::Result<()> {
+    last_early: Option<Listed>,
+) -> anyhow::Result<Listed> {
     let plan = &schedule.plan;
     let form = Form::of(plan, &context.views.now());
     // Once the folder has had a backup, a new one would be made on an empty mount point.
@@ -132,8 +146,15 @@ async fn back_up(
         state: hex::encode(state_file.sha256),
         files: Vec::from_iter(listed_files.iter().map(|file| hex::encode(file.sha256))),
     };
-    target.complete(Listed { time_ms, form }, &list).await?;
-    target.expire(plan.keep as usize).await
+    let backup = Listed { time_ms, form };
+    target.complete(backup, &list).await?;
+    if let Some(early) = last_early
+        && after_reset::is_replaced(early, &target.backups().await?, plan.every_s)
+    {
+        target.remove(early).await?;
+    }
+    target.expire(plan.keep as usize).await?;
+    Ok(backup)
 }
 
 /// Returns the stored files that are not marked as damaged. A damaged file is reported as a problem
