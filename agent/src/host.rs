@@ -9,6 +9,7 @@ pub mod clock;
 pub mod conntrack;
 pub mod conntrack_table;
 pub mod copy;
+pub mod deleted_file;
 pub mod direct_io;
 pub mod fingerprint;
 mod kvm;

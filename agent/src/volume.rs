@@ -231,6 +231,13 @@ impl Volumes {
         );
     }
 
+    /// Returns the volumes that an instance must have, whether they are ready or not.
+    pub fn specs_of(&self, instance: InstanceId) -> Vec<Arc<VolumeSpec>> {
+        let table = self.table.borrow();
+        let entries = table.values().filter(|entry| is_for(entry, instance));
+        entries.map(|entry| Arc::clone(&entry.spec)).collect()
+    }
+
     /// The volumes that an instance must have. Fails unless all are ready.
     pub fn disks_of(&self, instance: InstanceId) -> Result<Vec<Disk>, DriverError> {
         let disk = |entry: &Entry| {

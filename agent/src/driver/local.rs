@@ -28,6 +28,7 @@ mod restore;
 pub(super) mod sleep;
 mod slot;
 mod start;
+mod stop;
 mod variables;
 mod volumes;
 
@@ -72,7 +73,7 @@ use crate::sandbox::convert::Conversion;
 use crate::sandbox::reader::Reader;
 use crate::sandbox::watch::GuestEnded;
 use crate::sandbox::{Host, Settings, pause};
-use crate::sleep::{Cause, Sleepers, Status};
+use crate::sleep::Sleepers;
 use crate::transfer::Listener;
 use crate::volume::changes::{RawCopy, Tracking};
 use crate::volume::{DiskId, Sources, VolumeSpec, Volumes};
@@ -226,27 +227,11 @@ impl Driver for LocalDriver {
     }
 
     async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
-        if let Some(sleeper) = self.sleepers.get(instance)
-            && sleeper.send_if_modified(Status::begin_shutdown)
-        {
-            return Ok(());
-        }
-        let slot = self.slot(instance).await;
-        self.record(instance)?;
-        let Some(live) = slot.running() else {
-            return Ok(());
-        };
-        let pressed = live.power_button().await;
-        pressed.map_err(|error| DriverError::host("press power button", error))
+        self.press_power_button(instance).await
     }
 
     async fn power_cut(&self, instance: InstanceId) -> Result<(), DriverError> {
-        let mut slot = self.slot(instance).await;
-        // An instance without a record is an error.
-        self.record(instance)?;
-        self.end_sleep(&mut slot, instance, Cause::Owner("its stop"))
-            .await?;
-        self.end_processes(&mut slot, instance).await
+        self.cut_power(instance).await
     }
 
     fn remove(&self, instance: InstanceId) -> impl Future<Output = Result<(), DriverError>> + Send {

@@ -160,7 +160,7 @@ impl Data {
         })
     }
 
-    /// Returns the guests that run on a file which has been deleted. Its data lasts while they run.
+    /// Returns the guests that run on a file which has been deleted. Only they keep its data alive.
     pub fn on_deleted_files(&self, view: &View) -> Vec<InstanceId> {
         let open = self
             .wrong_beliefs()

@@ -1,4 +1,4 @@
-//! The guests that run on a disk whose file was deleted. Its data lasts only while they run. A host
+//! The guests that run on a disk whose file was deleted. Only they keep its data alive. A host
 //! lists them in its `Hello`, and also reports a problem whose cause has the first of their ids.
 
 use nube_proto::v1::HostProblem;

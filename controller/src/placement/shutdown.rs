@@ -78,8 +78,8 @@ pub fn check(
         if users.iter().any(|user| user.id == instance.id) {
             let name = &instance.name;
             let text = format!(
-                "`{name}` runs on a disk whose file was deleted on its host, so that data is gone when \
-                 it stops; copy the data out, and then run `cloudctl stop {name} --force`"
+                "`{name}` runs on a disk whose file was deleted on its host, and a stop loses that data \
+                 if the host has no room for it; copy the data out, and then run `cloudctl stop {name} --force`"
             );
             return Err(status::precondition("CONFLICT", text));
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedMutexGuard;
 
+use crate::host::deleted_file::DeletedFile;
 use crate::host::process::Run;
 use crate::runtime::Locked;
 use crate::sandbox::record::Record;
@@ -24,6 +25,8 @@ pub(super) struct Slot {
     /// The memory that the next start resumes. It is not in the record, because its key must not
     /// be stored beside the encrypted file.
     pub saved_memory: Option<Box<crate::guest::SavedMemory>>,
+    /// The disks without a file of a guest that is stopping.
+    pub deleted_disks: Vec<DeletedFile>,
 }
 
 impl Slot {

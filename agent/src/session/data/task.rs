@@ -23,7 +23,7 @@ const MARKING: Work = Work {
 pub const DELETED_FILES: Work = Work {
     check: "deleted disks",
     effect: Effect::Degraded,
-    advice: "have their owners copy the data out now, because it is gone when the guests stop",
+    advice: "have their owners copy the data out now, because a crash would lose it",
 };
 
 pub struct Task<D> {

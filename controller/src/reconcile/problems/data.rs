@@ -123,7 +123,7 @@ pub fn deleted_file_findings(
             severity: Severity::Failure,
             cause: "the file of one of its disks was deleted on its host".to_owned(),
             affected: String::new(),
-            next_step: "copy its data out now, because it is gone when the server stops".to_owned(),
+            next_step: "copy its data out now, because a crash or a power-off loses it".to_owned(),
             commands: Vec::new(),
         };
         (instance.project, finding)

@@ -4,6 +4,7 @@ pub mod backup_files;
 pub mod backups;
 pub mod ceph;
 pub mod clone;
+pub mod deleted_files;
 pub mod full_disk;
 pub mod image_build;
 pub mod images;
