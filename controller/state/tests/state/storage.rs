@@ -295,6 +295,19 @@ fn a_delete_aborts_a_move() {
 }
 
 #[test]
+fn a_newer_placement_on_the_source_aborts_a_move() {
+    let mut cluster = copying();
+    cluster.done(fixture::raise_version(4));
+    let mut newer = observed(VM, InstanceState::Running, cluster.instance(VM).generation);
+    newer.epoch.0 += 2;
+    cluster.report(SOURCE, vec![newer]);
+    assert_aborted(
+        cluster,
+        "its host has a newer disk than the cluster knew of",
+    );
+}
+
+#[test]
 fn a_move_fails_at_its_deadline() {
     let mut cluster = copying();
     cluster.pass(DAY_MS - 1);

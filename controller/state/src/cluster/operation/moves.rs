@@ -19,7 +19,7 @@ use nube_types::{InstanceId, Mib, NodeId, OperationId, PlacementEpoch, Timestamp
 pub(crate) use self::begin::queue_volume;
 use super::{Operation, Status, Work};
 use crate::cluster::node::NodeUse;
-use crate::cluster::{event, operation};
+use crate::cluster::{event, operation, version};
 use crate::compute::eviction;
 use crate::compute::instance::{self, DesiredState, Instance, InstanceState};
 use crate::compute::room;
@@ -205,6 +205,9 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
     let is_unchanged = (before.generation, before.state) == (after.generation, after.state);
     let is_stopping =
         after.desired == DesiredState::Stopped && after.state != InstanceState::Failed;
+    // The target files its copy under the next placement that it was told, and a start in any
+    // other would replace that copy. After a cluster's restore, a report can raise the placement.
+    let has_newer_placement = before.epoch != after.epoch && version::current(state) >= version::V4;
     let problem = match work.step {
         Step::Switched | Step::Aborted => return,
         _ if after.desired == DesiredState::Deleted => "the instance was deleted",
@@ -226,6 +229,9 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
         }
         Step::Queued => return,
         Step::Stopping if is_stopping => return,
+        Step::Copying if has_newer_placement => {
+            "its host has a newer disk than the cluster knew of"
+        }
         Step::Copying if is_unchanged => return,
         Step::Stopping | Step::Copying => "the instance was started, stopped or lost meanwhile",
     };
@@ -259,7 +265,7 @@ fn restart(state: &mut State, operation: &Operation) {
         instance.filter(|instance| must_restart && instance.desired == DesiredState::Stopped)
     {
         let id = instance.id;
-        match crate::cluster::version::current(state) >= crate::cluster::version::V4 {
+        match version::current(state) >= version::V4 {
             true => instance::power::start_unless_limited(state, instance.clone()),
             // Earlier versions drop the refusal at a spending limit.
             false => drop(instance::power::start(state, instance.clone())),
