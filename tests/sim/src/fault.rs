@@ -81,6 +81,14 @@ fn kinds(faults: &Faults) -> Vec<Kind> {
 }
 
 impl World {
+    /// Returns whether a host has no disk, and the cluster has not confirmed its directory yet.
+    fn is_blank_without_mark(&self, agent: usize) -> bool {
+        let agent = &self.agents[agent];
+        let node = self.check.reference.state().nodes.get(&agent.node);
+        let has_mark = node.is_some_and(|node| node.confirmed_mark().is_some());
+        !has_mark && agent.host.files().next().is_none()
+    }
+
     /// Injects the next fault, unless the scenario excludes it.
     pub(crate) fn trouble(&mut self) {
         self.troubles += 1;
@@ -246,6 +254,8 @@ impl World {
         let number = agent as u64;
         match kind {
             Kind::AgentCrash => self.agent_crash(agent),
+            // Such a host cannot be told from one that has lost its disks, and waits for an operator.
+            Kind::AgentAmnesia if self.is_blank_without_mark(agent) => self.agent_crash(agent),
             Kind::AgentAmnesia => {
                 self.mark("fault: agent loses its journal", number);
                 self.agent_crash(agent);

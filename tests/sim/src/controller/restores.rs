@@ -26,7 +26,9 @@ impl World {
         let mut commands =
             restores::expired_leases(state, ungranted_ms, || OperationId(random.random()));
         for operation in operation::running(state).filter(|running| restores::is_waiting(running)) {
-            commands.extend(match random.random_bool(0.3) {
+            // The real loop checks the files once, however long the restore then waits for a host.
+            let is_checking = random.random_bool(0.3) && !self.calm;
+            commands.extend(match is_checking {
                 true => Some(Command::ReportRestoreProgress(operation.id, 1, 2)),
                 false => begin_or_fail(state, operation),
             });
