@@ -146,8 +146,9 @@ impl<'a> Job<'a> {
             overtime: Duration::MAX,
         };
         if self.is_batch {
-            // With one thread, libtest reports no slow tests.
-            command.arg(format!("--test-threads={}", cores().max(2)));
+            // The longest batch, the agent's, mostly waits for timeouts. Also, libtest reports no
+            // slow tests if it has only one thread.
+            command.arg(format!("--test-threads={}", cores() + 1));
             command.env(WITHOUT_CLUSTERS, "1");
             limits.overtime = OVERTIME;
         } else {
