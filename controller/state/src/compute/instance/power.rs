@@ -141,9 +141,14 @@ pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
 
 /// Stops an instance. One that was lost with its host is left alone, so that it keeps that reason.
 pub(crate) fn stop_unless_lost(state: &mut State, instance: Instance, reason: Reason<'_>) {
-    if !instance.keeps_disks() || !trust::is_stranded(state, &instance) {
+    if !is_lost(state, &instance) {
         stop(state, instance, false, reason.to_string());
     }
+}
+
+/// Returns whether the instance's host was removed with disks that matter.
+pub(crate) fn is_lost(state: &State, instance: &Instance) -> bool {
+    instance.keeps_disks() && trust::is_stranded(state, instance)
 }
 
 pub(crate) fn limit_reason(state: &State, project: ProjectId) -> Reason<'static> {
@@ -229,6 +234,9 @@ fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), 
         instance.take_next_type();
         instance.state = InstanceState::Pending;
         instance.stage = InstanceStage::None;
+    } else if instance.sleeps_without_room() {
+        // It becomes pending, and is billed if it gets room in time to wake for its shutdown.
+        overrun::begin(state, &instance, EndReason::Stopped);
     }
     instance.generation += 1;
     instance.reboot_count += 1;

@@ -205,3 +205,11 @@ fn a_reboot_of_a_vm_that_sleeps_without_room_waits_for_room() {
     assert!(cloud.instance(SECOND).awaits_start());
     assert_eq!(cloud.memory_used_mib(HOME), RUNNING_MIB);
 }
+
+#[test]
+fn a_reboot_of_a_vm_that_sleeps_without_room_may_bill_its_shutdown() {
+    let mut cloud = crowded_with_sleeper();
+    assert!(cloud.state().overruns.get(&SECOND).is_none());
+    cloud.power_and_settle(SECOND, PowerAction::Reboot);
+    assert!(cloud.state().overruns.get(&SECOND).is_some());
+}

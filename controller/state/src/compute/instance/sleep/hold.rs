@@ -97,7 +97,8 @@ fn due_step(state: &State, instance: &Instance) -> Option<Step> {
         .as_ref()
         .filter(|_| instance.is_held_asleep())?;
     if super::is_limited(state, instance) {
-        return enforcing_step(state, instance, sleep);
+        // An instance that was lost with its host is not stopped, so that step would be due for ever.
+        return enforcing_step(state, instance, sleep).filter(|_| !power::is_lost(state, instance));
     }
     if !collection::is_being_collected(state, instance) {
         return Some(Step::Release);

@@ -119,3 +119,12 @@ fn one_that_cannot_be_saved_stops() {
         assert!(!cluster.instance(VM).is_held_asleep());
     }
 }
+
+#[test]
+fn one_that_is_lost_with_its_host_needs_no_further_step() {
+    let mut cluster = at_the_limit();
+    journal(&mut cluster, true, "");
+    cluster.done(crate::fixture::remove_node(NODE, true));
+    assert!(cluster.instance(VM).is_held_asleep());
+    assert_eq!(cluster.enforce(), 0);
+}
