@@ -292,8 +292,9 @@ pub(crate) fn follow(state: &State, before: Option<&Instance>, after: &mut Insta
 /// Releases the room of an instance that has stopped, has saved its memory, or lacks its devices.
 fn follow_held(state: &State, before: &Instance, after: &mut Instance) {
     let begun_move = moves::begun(state, after.id).and_then(|operation| operation.as_move());
-    let restarts_after_move =
-        begun_move.is_some_and(|work| work.restart) && after.device_need().is_none();
+    // A move that began while the VM slept without room has reserved none on its target.
+    let restarts_after_move = begun_move.is_some_and(|work| work.restart && work.memory > Mib(0))
+        && after.device_need().is_none();
     let is_stopped = after.state == InstanceState::Stopped && !restarts_after_move;
 
     // A host that has not applied the newest generation may boot the guest in spite of its promise.

@@ -192,6 +192,21 @@ fn a_cold_move_of_a_running_vm_keeps_its_room_for_the_restart() {
 }
 
 #[test]
+fn a_cold_move_of_a_sleeper_takes_no_room_along_that_it_got_for_its_shutdown() {
+    let mut cloud = empty();
+    cloud.run_on_home(PROJECT, FIRST, WHOLE);
+    cloud.sleep_and_release(FIRST);
+    cloud.done(room::move_to(FIRST, SPARE, true));
+    cloud.done(Command::BeginMove(room::MOVE, SPARE));
+    cloud.journal(FIRST, |entry| entry.wants_room = true);
+    cloud.grant(FIRST, HOME);
+    assert!(cloud.instance(FIRST).holds_room());
+    cloud.settle();
+    assert_eq!(cloud.instance(FIRST).state, InstanceState::Stopped);
+    assert!(!cloud.instance(FIRST).holds_room());
+}
+
+#[test]
 fn an_operators_move_of_a_sleeping_vm_neither_wakes_it_nor_takes_room() {
     let mut cloud = empty();
     cloud.run_on_home(PROJECT, FIRST, WHOLE);
