@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
@@ -413,12 +413,17 @@ pub fn stored(world: &World) -> Result<BTreeSet<String>> {
     Ok(found.lines().map(str::to_owned).collect())
 }
 
-/// Waits for the garbage collection, which runs every five minutes and spares recent files.
+/// Waits for the garbage collection, which runs every five minutes. It spares the files of the last
+/// ten minutes and those from before a restore, so the files are dated as early as that allows.
 pub fn store_has_only(world: &World, kept: &BTreeSet<String>) -> Result<()> {
     ensure!(!kept.is_empty(), "the shared images were not found");
+    let old_enough = SystemTime::now() - Duration::from_secs(10 * 60);
+    let stored_at = world.restored_at.unwrap_or(UNIX_EPOCH).max(old_enough);
+    let date = format!("@{}", stored_at.duration_since(UNIX_EPOCH)?.as_secs() + 1);
     let mut touch = Command::new("touch");
-    run(touch.args(["-c", "-d", "1 hour ago"]).args(stored(world)?))?.ok()?;
-    let patience = Duration::from_secs(5 * 60) + PATIENCE;
+    run(touch.args(["-c", "-d", &date]).args(stored(world)?))?.ok()?;
+    let still_spared = stored_at.duration_since(old_enough)?;
+    let patience = still_spared + Duration::from_secs(5 * 60) + PATIENCE;
     eventually("the tenant's files are collected", patience, || {
         let now = stored(world)?;
         ensure!(now == *kept, "{:?}", &now ^ kept);

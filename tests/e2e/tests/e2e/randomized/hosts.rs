@@ -148,6 +148,7 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
     for key in check::values(world, "access-key list", "access_keys", "id")? {
         world.admin(&format!("access-key confirm {key}"))?;
     }
+    world.restored_at = Some(std::time::SystemTime::now());
     ensure!(
         crate::billing::accounting::executes(&id),
         "the restore has ended {id}"

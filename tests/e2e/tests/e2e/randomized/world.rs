@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::process::Command;
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::web::{Login, Visitor};
@@ -54,6 +55,8 @@ pub struct World {
     first_day: String,
     /// The names of the methods in the controllers' logs.
     pub methods: BTreeSet<String>,
+    /// When the cluster was last back from a restore.
+    pub restored_at: Option<SystemTime>,
     pub person: Option<Person>,
     pub mailbox: Option<Mailbox>,
     aws: Option<Aws>,
@@ -77,6 +80,7 @@ impl World {
             flows: None,
             first_day: today.trim().to_owned(),
             methods: BTreeSet::new(),
+            restored_at: None,
             person: None,
             mailbox: None,
             aws: None,
