@@ -11,6 +11,7 @@ use nube_types::{ImageId, ProjectId, VolumeId};
 
 use crate::billing::usage;
 use crate::cluster::version;
+use crate::compute::lab;
 use crate::identity::project::{self, QuotaRow};
 use crate::outcome::Refusal;
 use crate::state::State;
@@ -162,6 +163,7 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let used = used.filter(|image| !is_adopted(image));
     let is_needed = |image: &&Image| image.is_billed() || image.for_lab || is_snapshot(image);
     let images = used.chain(own_images().filter(is_needed));
+    let images = images.chain(own_images_in_labs(state, project));
     let sources = volume::of_project(state, project).flat_map(Volume::blobs);
     let handouts =
         crate::identity::class::of_parent(state, project).flat_map(|class| &class.handouts);
@@ -180,6 +182,16 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
         }
     }
     kept
+}
+
+/// Returns the project's own images that its labs' definitions name. A definition keeps the image of
+/// a deleted snapshot or clone, even if the lab has no server.
+fn own_images_in_labs(state: &State, project: ProjectId) -> impl Iterator<Item = &Image> {
+    lab::of_project(state, project)
+        .filter_map(|lab| lab.own_definition.as_ref())
+        .flat_map(|definition| &definition.servers)
+        .filter_map(|server| state.images.get(&server.image))
+        .filter(move |image| image.spec.project == project)
 }
 
 /// Returns the size of the project's kept files, as they are billed.

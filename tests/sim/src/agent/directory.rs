@@ -7,6 +7,7 @@ use nube_agent::reconciler::journal::Marks;
 use nube_agent::session::data::{Answer, Request};
 use nube_agent::session::hub::HubInput;
 use nube_state::storage::backup::Origin;
+use nube_state::storage::loss;
 use nube_types::InstanceId;
 use nube_types::lineage::Lineage;
 use rand::Rng;
@@ -133,10 +134,14 @@ impl World {
         let open = Vec::from_iter(host.running().flat_map(|instance| host.disks_of(instance)));
         let state = self.check.reference.state();
         // The cluster cannot miss a disk before it has heard of it.
-        let known = Vec::from_iter(nube_state::storage::loss::expected_on(
-            state,
-            sim_agent.node,
-        ));
+        let is_reported = |disk: &Origin| match disk {
+            Origin::Instance(id) => {
+                let instance = state.instances.get(id);
+                instance.is_some_and(|instance| instance.own_disk.is_some())
+            }
+            Origin::Volume(_) => true,
+        };
+        let known = Vec::from_iter(loss::expected_on(state, sim_agent.node).filter(is_reported));
         let closed = host.files().map(|(disk, _)| disk);
         let closed = closed.filter(|disk| !open.contains(disk) && known.contains(disk));
         let Some(disk) = closed.choose(&mut self.random).filter(|_| !is_spared) else {

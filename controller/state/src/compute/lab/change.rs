@@ -116,6 +116,7 @@ fn bring_up(state: &mut State, project: ProjectId, id: LabId, up: &Up) -> Result
     lab.revision = state.index;
     state.derived.network.labs.insert((project, id));
     state.labs.put(lab.clone());
+    state.derived.files.touched.insert(project);
 
     for reset in &up.resets {
         let server = member_of(state, id, reset.instance)?.server.clone();
@@ -454,6 +455,7 @@ fn delete(state: &mut State, id: LabId) -> Result<(), Refusal> {
     }
     state.derived.network.labs.remove(&(lab.project, id));
     state.labs.remove(&id);
+    state.derived.files.touched.insert(lab.project);
     Ok(())
 }
 

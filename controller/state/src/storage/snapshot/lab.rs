@@ -126,10 +126,14 @@ pub(super) fn restore_cables(state: &mut State, snapshot: &Snapshot) -> Result<(
     let lab = snapshot.lab.and_then(|id| state.labs.get(&id));
     let definition = lab.and_then(|lab| lab.own_definition.as_ref());
     let mut servers = definition.into_iter().flat_map(|saved| &saved.servers);
-    let saved = servers.find(|server| server.image == snapshot.image());
-    let present = change::as_wired(state, resource::get(state, &snapshot.instance)?);
-    match saved.zip(present) {
-        Some((saved, present)) if saved.links != present.links => {
+    let Some(present) = change::as_wired(state, resource::get(state, &snapshot.instance)?) else {
+        return Ok(());
+    };
+    // A later definition may use the snapshot's image for another server.
+    let saved =
+        servers.find(|server| server.image == snapshot.image() && server.name == present.name);
+    match saved {
+        Some(saved) if saved.links != present.links => {
             change::rewire(state, snapshot.instance, Some(saved.clone()))
         }
         _ => Ok(()),

@@ -4,6 +4,7 @@ use nube_state::change_log::Scope;
 use nube_state::cluster::version;
 use nube_state::command::{PowerAction, RebuildInstance};
 use nube_state::compute::lab::change::LabEdit;
+use nube_state::storage::kept;
 use nube_state::storage::snapshot::memory;
 use nube_state::storage::volume::Backend;
 use nube_state::{Command, DesiredState, HostFailurePolicy};
@@ -237,4 +238,34 @@ fn a_reset_to_a_running_lab_starts_a_stopped_server_only_beside_running_ones() {
         assert!(will_resume(&cloud, PC));
         assert_eq!(cloud.instance(PC).desired, desired);
     }
+}
+
+#[test]
+fn a_restore_renames_no_server_if_another_is_defined_with_its_snapshot() {
+    let exercise = LabId(2 << 32);
+    let mut cloud = capable_cloud();
+    cloud.done(lab::up(lab::whole(HOME)));
+    cloud.settle();
+    cloud.done(save_lab(cloud.state(), LAB, exercise));
+    let mut definition = lab::definition();
+    definition.servers[0].image = ImageId(ROUTER.0);
+    let mut redefine = lab::define(Some(definition));
+    redefine.name = fixture::name("exercise");
+    cloud.done(lab::edit_in(PROJECT, exercise, LabEdit::Up(redefine)));
+
+    cloud.done(resume(PROJECT, &[(SnapshotId(ROUTER.0), None)], true));
+    let member = cloud.instance(ROUTER).member().expect("it is in the lab");
+    assert_eq!(member.server.as_str(), "router");
+}
+
+#[test]
+fn a_deleted_snapshot_is_billed_while_a_lab_is_defined_with_it() {
+    let mut cloud = with_snapshot();
+    let mut definition = lab::definition();
+    definition.servers[0].image = ImageId(SNAPSHOT.0);
+    cloud.done(lab::up(lab::define(Some(definition))));
+    cloud.done(fixture::delete_snapshot(SNAPSHOT.0));
+    assert!(kept::metered_mib(cloud.state(), PROJECT) >= MEMORY_MIB);
+    cloud.done(lab::edit(LabEdit::Delete));
+    assert_eq!(kept::metered_mib(cloud.state(), PROJECT), 0);
 }
