@@ -123,6 +123,18 @@ fn change_after_backup(world: &mut World) -> Result<()> {
     Ok(())
 }
 
+/// A disk that has moved since the cluster's backup is missing until its adoption. Its last backup
+/// is held from then on.
+fn acknowledge_backups(world: &World) -> Result<()> {
+    let listed = world.json("backup list")?;
+    for backup in listed["backups"].as_array().context("backups")? {
+        if backup["held"] == true {
+            world.ok(&format!("backup acknowledge {}", text(backup, "id")?))?;
+        }
+    }
+    Ok(())
+}
+
 /// Restores a backup from before some changes, discards one guest, and adopts the rest.
 pub fn restore_cluster(world: &mut World) -> Result<Played> {
     or_skip!(world.guest(is_own));
@@ -163,6 +175,7 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
             text(difference, "id")?
         ))?;
     }
+    acknowledge_backups(world)?;
     if world.person.is_some() {
         super::people::confirm(world)?;
         super::settings::confirm_number(world)?;
